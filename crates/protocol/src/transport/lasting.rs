@@ -17,6 +17,9 @@ const DOUBT_AFTER: Duration = Duration::from_millis(2500);
 /// Most lost connections that one check begins to replace.
 const REPLACED_MAX: usize = 128;
 
+/// Most lanes that linger. A peer that never closes its ends must not use up threads and descriptors.
+pub(super) const LINGERING_MAX: usize = 256;
+
 /// The lanes. None of them ends by a timeout.
 #[derive(Default)]
 pub struct LastingLanes {
@@ -24,6 +27,8 @@ pub struct LastingLanes {
     /// The connection that [`check`](Self::check) has probed eagerly.
     sentinel: Mutex<Id>,
     is_closed: AtomicBool,
+    /// The thread of each lane that lingers has a clone.
+    lingering: Arc<()>,
 }
 
 impl LastingLanes {
@@ -36,6 +41,11 @@ impl LastingLanes {
 
     pub(super) fn remove(&self, id: &Id) {
         lock(&self.all).remove(id);
+    }
+
+    /// Returns a permit for a lane to linger, unless too many do.
+    pub(super) fn permit_to_linger(&self) -> Option<Arc<()>> {
+        (Arc::strong_count(&self.lingering) <= LINGERING_MAX).then(|| Arc::clone(&self.lingering))
     }
 
     fn connections(&self) -> Vec<Arc<Connection>> {

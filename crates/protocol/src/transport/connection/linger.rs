@@ -34,6 +34,11 @@ impl Drop for Connection {
             }
             return lanes.remove(&id);
         }
+        // A client makes its lanes itself, so only a server needs the limit.
+        let permit = lanes.permit_to_linger();
+        if permit.is_none() && end.again.is_none() {
+            return lanes.remove(&id);
+        }
         state.ending = Ending::Dropped(None);
         let heir = Connection::new(Arc::clone(&state.stream), id);
         *lock(&heir.outgoing) = replace(
@@ -45,7 +50,10 @@ impl Drop for Connection {
         heir.end.get_or_init(|| end);
         heir.shut_down_if_dropped();
         lanes.add(&heir);
-        let _ = spawn("linger", SMALL_STACK_BYTES, move || discard(&heir));
+        let _ = spawn("linger", SMALL_STACK_BYTES, move || {
+            discard(&heir);
+            drop(permit);
+        });
     }
 }
 
@@ -83,4 +91,24 @@ fn abandon(again: &Again, id: Id) -> Result<(), LaneError> {
     lane.begin()
         .extend(id.into_iter().chain(u64::MAX.to_le_bytes()));
     lane.send(Kind::Resume, u64::MAX)
+}
+
+#[test]
+fn a_client_that_never_closes_keeps_only_so_many_lanes() -> std::io::Result<()> {
+    use crate::transport::lasting::LINGERING_MAX;
+    let (listener, lanes) = (std::net::TcpListener::bind("127.0.0.1:0")?, Arc::default());
+    let mut pairs = Vec::new();
+    for number in 0..LINGERING_MAX + 9 {
+        let client = TcpStream::connect(listener.local_addr()?)?;
+        let (server, mut id) = (Arc::new(listener.accept()?.0), Id::default());
+        id[..8].copy_from_slice(&number.to_le_bytes());
+        pairs.push((client, Arc::downgrade(&server)));
+        Connection::new(server, id).last(super::End {
+            again: None,
+            lanes: Arc::clone(&lanes),
+        })?;
+    }
+    let kept = pairs.iter().filter(|(_, server)| server.strong_count() > 0);
+    assert_eq!(kept.count(), LINGERING_MAX);
+    Ok(())
 }
