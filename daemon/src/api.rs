@@ -317,6 +317,13 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
             }
             Ok(Reply::Done)
         }
+        Request::JobEnds => {
+            program_profiles::keep(daemon);
+            if let Purpose::SshHome(hosts) = &daemon.purpose {
+                hosts.leave_directory();
+            }
+            Ok(Reply::Done)
+        }
         Request::Unheard { node } => match &daemon.purpose {
             Purpose::SshHome(hosts) => Ok(Reply::Unheard(hosts.unheard_for(&node))),
             _ => bail!("node {node} has no tunnel"),

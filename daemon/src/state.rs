@@ -309,8 +309,10 @@ impl State {
         check(found.uid(), found.mode(), own).with_context(said)?;
         for parent in fs::canonicalize(&self.0)?.ancestors().skip(1) {
             let found = fs::metadata(parent).with_context(said)?;
+            // In a user namespace the root directory seems to be nobody's. Its owner could replace our programs, too.
+            let owner = parent.parent().map_or(0, |_| found.uid());
             ensure!(
-                keeps_names(found.uid(), found.mode(), own),
+                keeps_names(owner, found.mode(), own),
                 "{}: {} is a directory in which others can rename what is not theirs: configure a \
                  directory elsewhere",
                 said(),

@@ -217,6 +217,11 @@ impl Delegations {
         );
     }
 
+    /// Keeps the inotify instance open beyond an execve. It makes no mount busy, and the kernel takes some ticks to close it.
+    pub(crate) fn keep_watches_across_exec(&self) {
+        self.notifier.keep_across_exec();
+    }
+
     /// Ends the write credit of a process that has left its host, or has ended.
     pub(crate) fn end_credit(&self, pid: i32) {
         self.reservations.end(|(of, _)| *of == pid);

@@ -7,7 +7,7 @@ use crate::inbox::{Request, Returned};
 use crate::job::Job;
 use crate::outages::Interrupts;
 use crate::placement::{Placement, Shuffle};
-use crate::recovery::{Evacuations, Losses, Snapshots};
+use crate::recovery::{Evacuations, Losses, Snapshots, last_writes};
 use crate::shared_memory::{Attachers, Trials};
 use crate::tracer::{Core, Feature, Notice, Question, WantedPages};
 
@@ -135,6 +135,9 @@ impl Features {
             Question::Call { pid, thread } => self.losses.check_call(core, pid, thread),
             Question::ThreadEnded(thread) => self.snapshots.end_thread(core, &thread),
             Question::BodyEnded(deputy, end) => self.losses.body_ended(core, &deputy, end),
+            Question::LastWrites { deputy, written } => {
+                last_writes::finish(&self.job.inbox, deputy, written)
+            }
             Question::Report(status) => self.job.report(status, self.placement.idle_time()),
             Question::Request(request) => self.serve(core, request),
         }

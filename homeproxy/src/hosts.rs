@@ -75,6 +75,11 @@ impl Hosts {
         self.refusal.as_ref()
     }
 
+    /// Returns the latest host of each node.
+    pub(crate) fn all(&self) -> Vec<Arc<Host>> {
+        lock(&self.known).by_node.values().cloned().collect()
+    }
+
     /// Returns all hosts that take guests, by node.
     pub(crate) fn all_ready(&self) -> Vec<Arc<Host>> {
         let known = lock(&self.known);

@@ -32,6 +32,10 @@ pub(crate) struct Inbox {
 /// Requests of other threads to the tracer.
 #[derive(Debug)]
 pub(crate) enum Order {
+    /// All that a killed guest has written is in its place.
+    WritesFinished { pid: i32 },
+    /// The cached files are closed, so the command may end.
+    FilesClosed,
     /// Check whether a guest could return home, and then drop `done`.
     Examine { pid: i32, done: Sender<()> },
     /// Interrupt the thread's system call, if `request` is still under way.
@@ -54,8 +58,8 @@ pub(crate) enum Order {
         to: Destination,
         done: Done,
     },
-    /// More signals of the process stay pending at home from now on.
-    HoldSignals { pid: i32 },
+    /// More signals of the process stay pending at home from now on. `done` is dropped when no thread can take them any more.
+    HoldSignals { pid: i32, done: Sender<()> },
     /// A deputy's thread is about to execute a `program` with this signal mask, or has failed to. `done`: its next call ends with its new mask.
     SetMask {
         tid: i32,

@@ -6,6 +6,7 @@
 //! | | `checkpoint`, `recovery` | jobs in a file; snapshots, from which guests continue when their host is lost |
 //! | | `shared_memory` | memory that processes share |
 //! | | `features` | hands them the notices of the core |
+//! | | `job_end` | closes all that is the user's before the command ends |
 //! | core | `tracer`, `inbox` | the one thread that traces: stops, signals, migration; what other threads ask of it |
 //! | other threads | `launch`, `forwarding`, `api` | start hosts, serve their lanes, and answer tools |
 //! | services | `delegations`, `files`, `migration` | what hosts may do with files; mapped files and pipes; images and pages on the wire |
@@ -29,6 +30,7 @@ mod forwarding;
 mod hosts;
 mod inbox;
 mod job;
+mod job_end;
 mod launch;
 mod lock_order;
 mod migration;
@@ -53,6 +55,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use anyhow::Context;
+use nix::sys::signal::{SigSet, Signal};
 use node::api::job::HOME_NODE;
 use node::api::{job_daemon, job_setup};
 use sys::ready::Bell;
@@ -65,14 +68,30 @@ const DESCRIPTORS: u64 = 16 << 10;
 /// # Errors
 /// Before the job has started, unless mosexec could be told and reports it.
 pub fn run() -> anyhow::Result<()> {
+    if !job_end::finish_release()
+        && let Some(tid) = serve()?
+    {
+        job_end::release(tid);
+    }
+    Ok(())
+}
+
+/// Returns the thread of the command that is still stopped at its end, if there is one.
+fn serve() -> anyhow::Result<Option<i32>> {
     let mut channel = job_setup::Channel::inherited()
         .context("this program is started by mosexec, not by hand")?;
     let mut setup = channel.receive().context("read what mosexec wants")?;
     protocol::log::start(setup.log.as_deref());
+    // Under `ulimit -f` a write of ours is to fail, and not to end the job.
+    SigSet::from(Signal::SIGXFSZ)
+        .thread_block()
+        .context("block SIGXFSZ")?;
     recorder::start("home");
     sys::thread::prefer_latency();
     if let Err(why) = sys::features::check(sys::features::Where::Home) {
-        return write!(channel.stream, "{}{why}", job_setup::UNABLE).context(why);
+        return write!(channel.stream, "{}{why}", job_setup::UNABLE)
+            .map(|()| None)
+            .context(why);
     }
     let own_daemon = setup
         .cluster
@@ -152,12 +171,12 @@ pub fn run() -> anyhow::Result<()> {
             drop(channel);
             let answers = api::server::start(&job, &saver);
             accounting::progress::start(&job);
-            saver.start_periodic();
+            saver.start_periodic(&job.narrator);
             placement::ushering::start(&job);
             if job.setup.shuffle_ms.is_some() {
                 launch::start_all(&job);
             }
-            core.run(|core, notice| features.handle(core, notice));
+            let last = core.run(|core, notice| features.handle(core, notice));
             features.finish();
             job.inbox.close();
             answers.finish();
@@ -171,12 +190,16 @@ pub fn run() -> anyhow::Result<()> {
             if job.setup.log.is_some() {
                 job.hosts.finish_logs();
             }
+            job_end::await_helpers(&job);
+            job.delegations.keep_watches_across_exec();
             job.journal.close();
-            Ok(())
+            Ok(last)
         }
         Err(error) => {
             // Only mosexec reports it: with `--stats -` both have the same standard error.
-            write!(channel.stream, "{error:#}").map_err(|_| error)
+            write!(channel.stream, "{error:#}")
+                .map(|()| None)
+                .map_err(|_| error)
         }
     }
 }

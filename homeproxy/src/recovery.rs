@@ -2,8 +2,8 @@
 //!
 //! A process is *covered* while home has a [`Snapshot`] of it and a [`Journal`] of all that it has done since. Each call is
 //! admitted first, and [`effects`] says what it adds to the journal. One that cannot be undone needs a snapshot that shows
-//! its thread about to make it, and leaves a receipt. Otherwise the process is *exposed*: it ends with its host. Standard
-//! output is [held](held_output) until the next one.
+//! its thread about to make it, and leaves a receipt. Otherwise the process is *exposed*: it ends with its host. What it
+//! writes is [held](held_output) until the next one.
 //!
 //! Without `--survive` the only snapshot is the image of a program's execve, from which it [starts again](reruns).
 
@@ -14,6 +14,7 @@ mod first_run;
 mod held_output;
 mod host_loss;
 mod journal;
+pub(crate) mod last_writes;
 mod observed;
 mod output_writer;
 mod outputs;
@@ -32,6 +33,7 @@ mod take_snapshots;
 
 use std::collections::HashMap;
 use std::fmt::Display;
+use std::fs::File;
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -50,7 +52,7 @@ pub(crate) use evacuation::Evacuations;
 pub(crate) use host_loss::Losses;
 use journal::{Journal, Undoable};
 use observed::{Inputs, Observed};
-use output_writer::OutputWriter;
+use output_writer::{OutputWriter, Piece};
 use pace::Pace;
 use receipts::Expected;
 pub(crate) use services::takes_snapshots;
@@ -204,14 +206,14 @@ impl State {
     }
 
     /// Returns what a call has to wait for that must not overtake the output before it, or the end of a thread.
-    fn order_behind_output(&mut self, request: &Request<'_>) -> Option<Admission> {
+    fn order_behind_output(&mut self, pid: i32, request: &Request<'_>) -> Option<Admission> {
         let number = self.snapshot.as_ref().map_or(0, Snapshot::number);
         // What is held after that snapshot is from other threads, which could keep this one waiting for ever.
         let is_flushed = self
             .flushing
             .remove(&request.tid)
             .is_some_and(|then| then != number);
-        let is_needed = |journal: &Journal| journal.held.is_needed_by(request.call);
+        let is_needed = |journal: &Journal| journal.held.is_needed_by(pid, request.call);
         let needs_output = self.journal.as_ref().is_some_and(is_needed);
         let sees_ended =
             !self.postponed.threads.is_empty() && effects::may_list_threads(request.call);
@@ -229,10 +231,9 @@ impl State {
     }
 
     /// Whether an effect may wait for the next snapshot. Through shared memory others could overtake it.
-    fn may_hold(&self, deputy: Subject<'_>, request: &Request<'_>) -> bool {
+    fn may_hold(&self, deputy: Subject<'_>) -> bool {
         let is_alone = |of: &Snapshot| of.image().group.is_empty() && of.image().shared.is_empty();
-        request.may_hold
-            && !deputy.shares_descriptors
+        !deputy.shares_descriptors
             && self.snapshot.as_ref().is_some_and(is_alone)
             && self.pace.allows(Instant::now())
     }
@@ -250,7 +251,8 @@ impl State {
             .filter(|_| self.journal.as_ref().is_some_and(is_next));
         let expected = shown.and_then(|stored| Expected::of(stored, request, files));
         if expected.is_none()
-            && self.may_hold(deputy, request)
+            && request.may_hold
+            && self.may_hold(deputy)
             && let Some(held) = self
                 .journal
                 .as_mut()
@@ -307,9 +309,45 @@ impl Recovery {
 
     /// Admits a mapping of a shared file, through which other processes could overtake held output.
     pub(crate) fn share_memory(&self) {
-        if let Some(mut state) = self.unfrozen() {
-            state.note(OUTPUT_RELEASED, Journal::forbid_holding);
+        let Some(mut state) = self.unfrozen() else {
+            return;
+        };
+        state.note(OUTPUT_RELEASED, Journal::forbid_holding);
+        let writer = state.busy_writer();
+        drop(state);
+        // The file may be one that it has written.
+        writer.inspect(|writer| _ = writer.wait(Duration::MAX));
+    }
+
+    /// Whether writes from the log would be held now.
+    pub(crate) fn can_hold_writes(&self, deputy: Subject<'_>) -> bool {
+        let state = lock(&self.state);
+        state.busy_writer().is_none()
+            && state
+                .journal
+                .as_ref()
+                .is_none_or(|journal| state.may_hold(deputy) && journal.can_hold_writes())
+    }
+
+    /// Writes the held output of a process that has been killed, and then its `deferred` writes to pipes and terminals. Waits at most
+    /// `timeout` for that: others may have filled them.
+    fn finish_output(
+        &self,
+        deputy: Subject<'_>,
+        deferred: Vec<(Arc<File>, Vec<u8>)>,
+        timeout: Duration,
+    ) {
+        self.end();
+        let writer = Arc::clone(lock(&self.state).writer.get_or_insert_default());
+        if !deferred.is_empty() {
+            writer.release(
+                deferred
+                    .into_iter()
+                    .map(|(file, data)| Piece::deferred(deputy, file, None, data))
+                    .collect(),
+            );
         }
+        writer.wait(timeout);
     }
 
     /// Exposes a process that has ended: what it has written must stay. Returns the writer if some of that has yet to be written.
@@ -347,7 +385,7 @@ impl Recovery {
         let Some(mut state) = self.unfrozen() else {
             return Admission::Never;
         };
-        if let Some(later) = state.order_behind_output(request) {
+        if let Some(later) = state.order_behind_output(deputy.pid, request) {
             return later;
         }
         if state.journal.is_none() && !request.may_wait {
@@ -410,7 +448,7 @@ impl Recovery {
         }
     }
 
-    /// Has `write` make a write from the log, unless it is too late.
+    /// Has `write` make a write from the log, unless that is held or too late.
     pub(crate) fn write(
         &self,
         deputy: Subject<'_>,
@@ -418,13 +456,32 @@ impl Recovery {
         (at, data): (Option<u64>, &[u8]),
         write: impl FnOnce(),
     ) {
-        const WHY: &str = "it wrote over a file's content, or others write that file too";
+        const WHY: &str = "it has made a write that can neither wait nor be taken back";
         if let Some(mut state) = self.unfrozen() {
+            if state.may_hold(deputy)
+                && state
+                    .journal
+                    .as_mut()
+                    .and_then(|journal| journal.hold_write(deputy, fd, (at, data)))
+                    .is_some()
+            {
+                return;
+            }
             state.precede_effect();
             let prints = at.is_none() && state.prints_to(fd);
             match prints {
                 true => state.note_printed(deputy.pid, fd, data),
-                false => state.note(WHY, |journal| journal.begin_write(deputy, fd, at, data)),
+                false => state.note(WHY, |journal| journal.begin_write(deputy, fd)),
+            }
+            if let Some(writer) = state.busy_writer()
+                && let Ok(file) = sys::pidfd::getfd(deputy.pidfd, fd)
+            {
+                return writer.release(vec![Piece::deferred(
+                    deputy,
+                    Arc::new(file.into()),
+                    at,
+                    data.to_vec(),
+                )]);
             }
             // The tracer must not wait for a slow disk.
             state.is_writing = true;

@@ -18,6 +18,7 @@ mod exec;
 mod failures;
 mod host_messages;
 mod interface;
+mod killed_guests;
 mod late_errors;
 mod listing;
 mod main_loop;
@@ -29,6 +30,7 @@ mod phases;
 mod program_files;
 mod restart;
 mod resume;
+mod sampling;
 mod shared_tables;
 mod signals;
 mod table;
@@ -66,7 +68,7 @@ use resume::Resume;
 use table::Processes;
 use tracee::{PassingStop, Tracee};
 
-const HOME_OPTIONS: i32 = options::NEWBORN | options::EXEC | options::SECCOMP;
+const HOME_OPTIONS: i32 = options::NEWBORN | options::EXEC | options::SECCOMP | options::EXIT;
 
 /// The tracer of one job.
 struct Tracer {
@@ -81,9 +83,9 @@ struct Tracer {
     command: i32,
     /// Whether its program has started.
     has_started: bool,
-    /// Whether the command has ended on a host, or that host has nothing more to report.
-    is_command_over: bool,
-    /// The command, stopped at its end while its host is asked for its statistics.
+    /// Deputies that wait at their end for their hosts, by pid.
+    killed: HashMap<i32, killed_guests::KilledGuest>,
+    /// The command, stopped at its end.
     held: Option<HeldCommand>,
     /// Newborn threads that have stopped before the event of their parent, which says whose they are.
     early: HashMap<i32, Deadline>,
@@ -119,7 +121,7 @@ impl Step {
 impl Tracer {
     fn attach(job: &Arc<Job>) -> anyhow::Result<Tracer> {
         let command = job.setup.target;
-        ptrace::seize(command, home_options(job)).with_context(|| {
+        ptrace::seize(command, HOME_OPTIONS).with_context(|| {
             format!(
                 "trace process {command} (where kernel.yama.ptrace_scope is 2 or 3, only root may; \
                  a debugger or strace on mosexec is in the way)"
@@ -133,7 +135,7 @@ impl Tracer {
             wake: None,
             command,
             has_started: false,
-            is_command_over: false,
+            killed: HashMap::new(),
             held: None,
             early: HashMap::new(),
             readings: HashMap::new(),
@@ -149,6 +151,7 @@ impl Tracer {
                 node: HOME_NODE,
             },
         );
+        tracer.sample(&HashMap::new());
         Ok(tracer)
     }
 
@@ -227,6 +230,7 @@ impl Tracer {
     fn ended(&mut self, tid: i32, status: i32) {
         self.early.remove(&tid);
         self.shortenings.forget(tid);
+        self.killed.remove(&tid);
         let Some(tracee) = self.remove(tid) else {
             return;
         };
@@ -463,16 +467,11 @@ impl Tracer {
     }
 }
 
-/// Returns the tracing options of a process that runs at home.
-fn home_options(job: &Job) -> i32 {
-    options_at_home(job, job.setup.best)
-}
-
-/// As [`home_options`]. `is_learned`: the node daemon is to learn from the process's end.
-fn options_at_home(job: &Job, is_learned: bool) -> i32 {
-    if job.journal.keeps_statistics() || is_learned || job.confined.is_some() {
-        HOME_OPTIONS | options::EXIT
-    } else {
+/// Returns the tracing options of a new program at home. Most need not stop at their end.
+fn options_at_home(job: &Job, stops_at_end: bool) -> i32 {
+    if job.journal.keeps_statistics() || stops_at_end {
         HOME_OPTIONS
+    } else {
+        HOME_OPTIONS & !options::EXIT
     }
 }

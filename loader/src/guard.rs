@@ -7,6 +7,7 @@
 use std::fs;
 use std::io::{PipeWriter, Write};
 use std::os::fd::AsFd;
+use std::path::Path;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -34,11 +35,16 @@ pub(crate) fn guard(
     // A batch system ends a job by a signal to all of its processes, and the caller has files to remove after that.
     // Blocking a signal cannot fail.
     let _ = (Signal::SIGTERM | Signal::SIGINT | Signal::SIGHUP).thread_block();
+    // It ends after the command, and so must keep no mount busy. A regular file is found again by its name.
+    let _ = std::env::set_current_dir("/");
+    let file = fs::canonicalize("/proc/self/fd/2")
+        .ok()
+        .filter(|path| path.is_file());
     if pid_to.write_all(&proxy.to_ne_bytes()).is_err() {
         return 1;
     }
     drop(pid_to);
-    let kept = process::place(std::io::stderr().as_fd(), STDERR).is_ok();
+    let kept = file.is_none() && process::place(std::io::stderr().as_fd(), STDERR).is_ok();
     let detached = process::detach(false).is_ok();
     process::close_from(STDERR as u32 + u32::from(kept && detached));
     let has_outlived = command_outlived_by(proxy, command);
@@ -52,7 +58,11 @@ pub(crate) fn guard(
     let signal = killed.map(|status| libc::WTERMSIG(status));
     if let Some(signal) = signal.filter(|_| !has_outlived) {
         // Killed together: the deputies die when their tracer does.
-        say(proxy, signal);
+        say(
+            &file.unwrap_or_else(|| format!("/proc/self/fd/{STDERR}").into()),
+            proxy,
+            signal,
+        );
     }
     process::close_from(STDERR as u32);
     if signal == Some(libc::SIGTERM) {
@@ -72,7 +82,7 @@ fn command_outlived_by(proxy: i32, command: i32) -> bool {
 }
 
 /// Writes to the command's standard error.
-fn say(proxy: i32, signal: i32) {
+fn say(stderr: &Path, proxy: i32, signal: i32) {
     let text = format!(
         "mosexec: the home proxy (process {proxy}) was killed by signal {signal}: \
          the guests of this command end\n"
@@ -80,6 +90,6 @@ fn say(proxy: i32, signal: i32) {
     // A reader that is gone wants no message.
     let _ = fs::File::options()
         .append(true)
-        .open(format!("/proc/self/fd/{STDERR}"))
+        .open(stderr)
         .and_then(|mut stderr| stderr.write_all(text.as_bytes()));
 }

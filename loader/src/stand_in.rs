@@ -85,7 +85,7 @@ fn serve(command: i32, socket: UnixStream) -> io::Result<()> {
     let mut socket = Some(socket);
     let mut for_group = Vec::new();
     // ECHILD: nothing is left of the job.
-    while let Ok(ended) = ptrace::next_change() {
+    while let Ok(ended) = ptrace::next_change(|_| {}) {
         if let Some((pid, change)) = ended {
             let end = match change {
                 Change::Ended(status) if libc::WIFSIGNALED(status) => {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Version of the datagrams between nodes.
 pub const VERSION: u16 = 2;
 /// Version of a runtime's setup and of images: nodes that differ in it exchange no processes.
-pub const JOBS_VERSION: u16 = 32;
+pub const JOBS_VERSION: u16 = 33;
 
 /// Largest number of cores and guests that a load vector may claim.
 const COUNT_MAX: u32 = 1 << 20;

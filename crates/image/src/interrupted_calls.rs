@@ -12,6 +12,7 @@ pub mod iovec;
 pub mod low_water;
 pub mod mmsg;
 pub mod next_call;
+pub mod observed_waits;
 pub mod receive_all;
 pub mod resume;
 pub mod short_reads;

@@ -77,10 +77,27 @@ impl Stop {
 /// Returns the next change of any child or tracee, and reaps it if it has ended. Only the main loop of a tracer
 /// calls this, so that no end is lost: every other wait is one for a stop ([`await_stop`]).
 ///
-/// `None`: there is nothing to report. `ECHILD`: no child or tracee is left.
-pub fn next_change() -> io::Result<Option<(i32, Change)>> {
+/// `before_end` gets the id of one that is about to be reaped. `None`: there is nothing to report. `ECHILD`: no child or tracee is left.
+pub fn next_change(before_end: impl FnOnce(i32)) -> io::Result<Option<(i32, Change)>> {
+    // SAFETY: all zeros are a valid `siginfo_t`.
+    let mut info: libc::siginfo_t = unsafe { std::mem::zeroed() };
+    let flags = libc::WEXITED | libc::WNOHANG | libc::WNOWAIT | libc::__WALL;
+    // SAFETY: `info` is a live local.
+    crate::check(unsafe { libc::waitid(libc::P_ALL, 0, &mut info, flags) })?;
+    // SAFETY: waitid has written the fields of SIGCHLD, or has left the zeros.
+    let tid = unsafe { info.si_pid() };
+    if tid == 0 {
+        return Ok(None);
+    }
+    if info.si_code != libc::CLD_TRAPPED {
+        before_end(tid);
+    }
     // No usage: to determine the CPU time the kernel walks all threads of a process.
-    wait4(-1, libc::WNOHANG, None)
+    match wait4(tid, libc::WNOHANG, None) {
+        Ok(Some(change)) => Ok(Some(change)),
+        // It was killed in its stop meanwhile.
+        _ => wait4(-1, libc::WNOHANG, None),
+    }
 }
 
 /// Resources used by a process: all of them at the end of its leading thread.
@@ -135,6 +152,12 @@ pub fn poll_stop(tid: i32) -> io::Result<Option<Stop>> {
 
 fn take_stop(tid: i32, flags: i32) -> io::Result<Option<Stop>> {
     let ending = || io::Error::from_raw_os_error(libc::ESRCH);
+    // Its tracer may be keeping it at its end: then no wait would report that stop again.
+    if signal_info(tid)
+        .is_ok_and(|info| info.code() == libc::SIGTRAP | libc::PTRACE_EVENT_EXIT << 8)
+    {
+        return Err(ending());
+    }
     match wait_for_stop(tid, flags | libc::WNOWAIT)? {
         Some(Stop::Exit) => Err(ending()),
         Some(_) => match wait_for_stop(tid, libc::WNOHANG)? {
@@ -509,6 +532,21 @@ mod tests {
 
     use super::*;
     use crate::process::threads;
+
+    #[test]
+    #[allow(clippy::zombie_processes, reason = "reaped as a tracee")]
+    fn a_thread_that_is_kept_at_its_end_is_not_waited_for() -> io::Result<()> {
+        let pid = Command::new("sleep").arg("999").spawn()?.id() as i32;
+        seize(pid, options::EXIT).and_then(|()| kill(pid, libc::SIGKILL))?;
+        assert_eq!(
+            wait4(pid, 0, None)?,
+            Some((pid, Change::Stopped(Stop::Exit)))
+        );
+        let stop = poll_stop(pid).map_err(|error| error.raw_os_error());
+        resume(pid, 0).map(|()| reap(pid))?;
+        assert_eq!(stop, Err(Some(libc::ESRCH)));
+        Ok(())
+    }
 
     #[test]
     #[allow(clippy::zombie_processes, reason = "reaped as a tracee")]

@@ -25,7 +25,7 @@ use std::ops::Range;
 
 use foldhash::{HashMap, HashSet};
 
-use crate::call::{Call, Command};
+use crate::call::Call;
 use crate::messages::{
     Ask, DATA_MAX, Delegation, DelegationId, DeputyCall, Digest, Granted, Op, Update,
 };
@@ -227,13 +227,6 @@ impl Client {
         };
         let shared = &mut self.shared;
         table.note_signals(caller);
-        if let Call::Read { fd, .. } | Call::Descriptor(fd, Command::Seek { .. }) = *call
-            && caller.isolation.if_alone().is_none()
-            && table.file(fd).is_some_and(|file| file.is_offset_lent)
-        {
-            // When a process with threads ends, none of its lanes may be free to tell home the offset.
-            return Err(Ask::default());
-        }
         if table.is_stale(shared, caller, call) {
             table.stamp(shared, caller);
             return Err(Ask::default());

@@ -391,8 +391,6 @@ pub struct OpenFile {
     pub inode: Option<DelegationId>,
     /// Its offset, if no other process can use that meanwhile.
     pub offset: Option<u64>,
-    /// Other processes wait for the end of this one, and may then go on from that offset.
-    pub is_offset_lent: bool,
     /// Bytes that may be written without home.
     pub credit: u64,
     /// What it is.

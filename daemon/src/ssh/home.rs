@@ -6,6 +6,7 @@ mod login;
 mod waiting;
 
 use std::net::{IpAddr, SocketAddr};
+use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError, mpsc};
 use std::time::{Duration, Instant};
@@ -243,6 +244,21 @@ impl Hosts {
         self.wait(within, || {
             self.all.iter().all(|host| lock(&host.tunnel).is_none())
         })
+    }
+
+    /// Ends each ssh now if the job's directory, in which they run, is on a disk that the user may unmount. Otherwise the job need not wait
+    /// for their last round trips.
+    pub(crate) fn leave_directory(&self) {
+        let device = |path: &std::ffi::OsStr| std::fs::metadata(path).map(|meta| meta.dev()).ok();
+        let lasting = ["/".into(), std::env::var_os("HOME").unwrap_or_default()];
+        if lasting
+            .iter()
+            .all(|path| device(path) != device(".".as_ref()))
+        {
+            self.end(END_TIMEOUT / 2);
+            // If it cannot be left, it stays busy.
+            let _ = std::env::set_current_dir("/");
+        }
     }
 
     /// Keeps a link to `host` until the job is over, with a new login whenever the host has been down.

@@ -57,6 +57,7 @@ impl Narrator {
             && !setup.shows_progress
             && !setup.names_obstacles()
             && setup.cluster.is_none()
+            && setup.checkpoint.is_none()
         {
             return Narrator(None);
         }

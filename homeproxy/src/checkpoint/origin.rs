@@ -19,6 +19,8 @@ pub(crate) struct Origin {
     descriptors: Vec<(Found, Option<OwnedFd>)>,
     pub(super) group: i32,
     pub(super) session: i32,
+    /// Its children, such as the tee of `> >(tee log)`. They have never been part of the job.
+    pub(super) children: Vec<i32>,
     /// When the job began, by the clock that gives files their times.
     pub(super) began: SystemTime,
     /// The temporary files that it has from the checkpoint that it was restarted from.
@@ -53,6 +55,7 @@ impl Origin {
                 .map(|entry| as_path(&entry.path).to_owned())
                 .collect(),
             descriptors: inherited.map(held).collect(),
+            children: super::home_state::children(pid).unwrap_or_default(),
             group: stat.group,
             session: stat.session,
         }

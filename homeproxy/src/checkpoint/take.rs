@@ -219,7 +219,9 @@ impl Taking<'_> {
 
     fn add_zombies(&mut self, parent: i32) -> anyhow::Result<()> {
         for child in home_state::children(parent)? {
-            if self.members.stopped.contains_key(&child) {
+            if self.members.stopped.contains_key(&child)
+                || self.sources.origin.children.contains(&child)
+            {
                 continue;
             }
             let stat = Stat::of(child)?;

@@ -22,7 +22,6 @@ use vfs::messages::{
 use super::files::{Length, attrs_at, attrs_of};
 use super::idle::Readiness;
 use super::outputs::Output;
-use super::private_descriptors::Others;
 use super::reservations::{Credit, credit_max};
 use super::{previews, sample, streams, view};
 use crate::files::file_systems;
@@ -38,6 +37,8 @@ const SMALL_BYTES: u64 = 4096;
 const ELF_BYTES: usize = 4096;
 /// Fewest unread bytes that are worth a search of all processes for other users of an offset.
 const SEARCHED_BYTES_MIN: u64 = 256 << 10;
+/// Most credit for writes that home keeps in memory until a snapshot. The write that renews it causes one.
+const HELD_CREDIT_MAX: u64 = 32 << 20;
 /// The number of `/dev/null`, null(4).
 const NULL_DEVICE: u64 = libc::makedev(1, 3);
 /// Flags with which only home may read or write.
@@ -165,17 +166,14 @@ fn open_file(job: &Job, deputy: &Deputy, fd: i32, asked: AskFile) -> Option<Open
         true => attrs.size().saturating_sub(offset) >= SEARCHED_BYTES_MIN,
         false => asked.is_hot && attrs.links() == 0,
     };
-    let others = match (asked.is_private, is_worth_a_search) {
-        (true, _) => Others::Nobody,
-        (false, true) => job.delegations.inherited.others(deputy.pid, fd),
-        (false, false) => Others::Anybody,
-    };
-    // A snapshot could not take the offset back.
-    file.is_offset_lent = others == Others::WaitingAncestors && reads && !job.setup.survive;
-    let is_private = others == Others::Nobody || file.is_offset_lent;
+    let is_private = asked.is_private
+        || is_worth_a_search && job.delegations.inherited.is_private(deputy.pid, fd);
     file.offset = (is_private && flags & libc::O_APPEND == 0).then_some(offset);
-    // What others append too could not be taken back.
-    let may_defer = job.setup.write_behind && (!job.setup.survive || file.offset.is_some());
+    let is_held = job.takes_snapshots_on(&deputy.host);
+    // Held writes need an offset: others may append, too.
+    let may_defer = job.setup.write_behind
+        && (!is_held
+            || file.offset.is_some() && deputy.recovery().can_hold_writes(deputy.subject()));
     if reads && !asked.only_close {
         file.inode = for_reading(job, deputy, &theirs, &attrs, offset);
         if attrs.kind() == libc::S_IFDIR && is_local && asked.fd.is_none() {
@@ -184,8 +182,11 @@ fn open_file(job: &Job, deputy: &Deputy, fd: i32, asked: AskFile) -> Option<Open
         }
     } else if writes && asked.credit > 0 && may_defer {
         file.credit = asked.credit.min(credit_max(&theirs, attrs.size()));
+        if is_held {
+            file.credit = file.credit.min(HELD_CREDIT_MAX);
+        }
         let length = for_writing(job, deputy, fd, &theirs, &attrs, file.credit)?;
-        if attrs.size() == 0 && file.offset.is_some() {
+        if attrs.size() == 0 && file.offset.is_some() && !is_held {
             let host = &deputy.host;
             let examine = |files: &mut super::Files, id| {
                 let (writer, path) = ((deputy.pid, fd), path_of(&theirs)?);

@@ -1,4 +1,4 @@
-//! Applies the log of a host, in order, on the thread of its lane. Nothing here waits for a deputy, but a barrier.
+//! Applies the log of a host, in order, on the thread of its lane. Only a barrier waits for a deputy.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -113,6 +113,7 @@ fn apply(
             data,
         } => {
             if let Some(deputy) = deputy(pid) {
+                deputy.traffic().add_bytes(0, data.len() as u64);
                 let write = || write(job, &deputy, fd, offset, &data);
                 deputy
                     .recovery()
@@ -203,7 +204,6 @@ fn write(job: &Job, deputy: &Deputy, fd: i32, offset: Option<u64>, data: &[u8]) 
     let Some(file) = file_of(job, deputy, fd) else {
         return;
     };
-    deputy.traffic().add_bytes(0, data.len() as u64);
     // Credit ends behind the last write in the log, unless the process is killed first.
     let Some(length) = job.delegations.reservations.length((deputy.pid, fd)) else {
         if data.len() <= streams::CREDIT_MAX

@@ -125,6 +125,14 @@ impl Notifier {
         lock(&self.0).take();
     }
 
+    pub(super) fn keep_across_exec(&self) {
+        std::mem::forget(
+            lock(&self.0)
+                .as_ref()
+                .map(|state| nix::unistd::dup(&state.inotify)),
+        );
+    }
+
     pub(super) fn is_on(&self) -> bool {
         lock(&self.0).is_some()
     }

@@ -31,7 +31,7 @@ pub(crate) struct Outbox {
     last: AtomicU64,
     recalled: AtomicU64,
     /// Entries of the host's log that have been applied.
-    pub(super) applied: MessageCount,
+    pub(crate) applied: MessageCount,
     is_closed: AtomicBool,
 }
 

@@ -6,7 +6,7 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 
-use sys::proc_text::{self, descriptors, processes, status_number};
+use sys::proc_text::{descriptors, processes};
 
 use crate::process::kin::{expects_descriptors, is_of_job, parent};
 
@@ -15,15 +15,6 @@ use crate::process::kin::{expects_descriptors, is_of_job, parent};
 struct Open {
     fd: i32,
     inode: (u64, u64),
-}
-
-/// Who else has the file of a descriptor open.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Others {
-    Nobody,
-    /// Ancestors that do nothing but wait for the process, as a shell does that has redirected its input.
-    WaitingAncestors,
-    Anybody,
 }
 
 /// Files that the job may have inherited from a process which hides its descriptors.
@@ -47,13 +38,12 @@ impl Inherited {
         Inherited(all)
     }
 
-    /// Finds the other users of the file behind descriptor `fd` of process `pid`, or the other writers of its pipe. It searches all
-    /// processes.
-    pub(super) fn others(&self, pid: i32, fd: i32) -> Others {
+    /// Whether the file behind descriptor `fd` of process `pid` has no other user, or its pipe no other writer. It searches all processes.
+    pub(super) fn is_private(&self, pid: i32, fd: i32) -> bool {
         let own = open_in(pid).unwrap_or_default();
         let found = own.iter().find(|open| open.fd == fd);
         let Some(Open { inode, .. }) = found.filter(|open| !self.0.contains(&open.inode)) else {
-            return Others::Anybody;
+            return false;
         };
         let may_share = |other: &i32| {
             let theirs = open_in(*other);
@@ -64,18 +54,8 @@ impl Inherited {
             let hides = theirs.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
             has_it || is_of_job(*other) && (hides || expects_descriptors(*other))
         };
-        let (proxy, mut others) = (std::process::id().cast_signed(), Others::Nobody);
-        for other in processes()
-            .filter(|other| *other != proxy)
-            .filter(may_share)
-        {
-            let mut waiting = ancestors(pid).take_while(|ancestor| waits_for_only_child(*ancestor));
-            if !waiting.any(|ancestor| ancestor == other) {
-                return Others::Anybody;
-            }
-            others = Others::WaitingAncestors;
-        }
-        others
+        let proxy = std::process::id().cast_signed();
+        !processes().any(|other| other != proxy && may_share(&other))
     }
 }
 
@@ -84,15 +64,6 @@ fn ancestors(pid: i32) -> impl Iterator<Item = i32> {
         Some(parent(*pid)).filter(|parent| *parent > 0)
     })
     .skip(1)
-}
-
-/// Whether a process has one thread and one child, and sleeps in wait(2).
-fn waits_for_only_child(pid: i32) -> bool {
-    let read =
-        |name: &str| proc_text::read(format!("/proc/{pid}/task/{pid}/{name}")).unwrap_or_default();
-    status_number(pid, "Threads:") == Some(1)
-        && read("children").split_whitespace().count() == 1
-        && read("wchan").trim() == "do_wait"
 }
 
 fn open_in(pid: i32) -> io::Result<Vec<Open>> {
@@ -139,9 +110,10 @@ mod tests {
                 .into_iter()
                 .map(holder)
                 .collect::<io::Result<Vec<_>>>()?;
-            found.push([&fresh, &inherited].map(|job| {
-                u8::from(job.others(holders[0].id().cast_signed(), 0) == Others::Nobody)
-            }));
+            found.push(
+                [&fresh, &inherited]
+                    .map(|job| u8::from(job.is_private(holders[0].id().cast_signed(), 0))),
+            );
             for mut holder in holders {
                 holder.kill()?;
                 holder.wait()?;

@@ -184,9 +184,21 @@ impl Reservations {
 
     /// Returns the files for which `host` has credit.
     pub(super) fn names_of(&self, host: u64) -> Vec<String> {
+        self.names(|_, credit| credit.host == host)
+    }
+
+    /// The same for process `pid`.
+    pub(crate) fn names_of_process(&self, pid: i32) -> Vec<String> {
+        self.names(|owner, _| owner == pid)
+    }
+
+    fn names(&self, is_meant: impl Fn(i32, &Credit) -> bool) -> Vec<String> {
         let state = lock(&self.state);
-        let own = state.credits.values().filter(|credit| credit.host == host);
-        let mut names = Vec::from_iter(own.map(|credit| credit.path.display().to_string()));
+        let own = state
+            .credits
+            .iter()
+            .filter(|((pid, _), credit)| is_meant(*pid, credit));
+        let mut names = Vec::from_iter(own.map(|(_, credit)| credit.path.display().to_string()));
         names.sort();
         names.dedup();
         names

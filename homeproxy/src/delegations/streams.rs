@@ -11,7 +11,6 @@ use nix::poll::{PollFd, PollFlags, poll};
 use vfs::messages::{AskFile, OpenFile, Opened, Writers};
 
 use super::idle::Readiness;
-use super::private_descriptors::Others;
 use crate::job::Job;
 use crate::process::deputy::Deputy;
 
@@ -36,7 +35,7 @@ pub(super) fn grant(
     };
     let is_only_writer = |writers| match writers {
         Writers::OnlyThis => true,
-        Writers::Unknown => job.delegations.inherited.others(deputy.pid, fd) == Others::Nobody,
+        Writers::Unknown => job.delegations.inherited.is_private(deputy.pid, fd),
     };
     if job.setup.write_behind
         && asked.writers.is_some()

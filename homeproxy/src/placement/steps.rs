@@ -135,7 +135,7 @@ impl Placement {
         let pid = program.pid();
         let is_helper = matches!(at, Err(Reason::Helper));
         self.helpers.extend(is_helper.then_some(pid));
-        let stops_at_end = self.setup.best && (!is_helper || pid == core.command());
+        let stops_at_end = self.setup.best && !is_helper;
         let parent = self.parent(pid);
         core.start(program, Start { at, stops_at_end }, |host| {
             let told = self

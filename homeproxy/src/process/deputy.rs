@@ -99,6 +99,8 @@ pub(crate) struct Deputy {
     /// What features keep for it.
     pub(crate) parts: Parts,
     pub(crate) clock: GuestClock,
+    /// Its host has nothing more to report of its body.
+    pub(crate) is_body_over: AtomicBool,
 }
 
 /// One thread of a deputy.
@@ -171,6 +173,7 @@ impl Deputy {
             write_errors: Arc::clone(write_errors),
             parts: Parts::default(),
             clock: GuestClock::new(),
+            is_body_over: false.into(),
         }
     }
 

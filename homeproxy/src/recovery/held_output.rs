@@ -1,11 +1,12 @@
-//! Standard output and error since the last snapshot.
+//! What a process has written to files, and to standard output and error, since the last snapshot.
 //!
-//! A write there returns at once, and home holds its data. They are [released](super::output_writer) with the next snapshot, or when
+//! Such a write returns at once, and home holds its data. They are [released](super::output_writer) with the next snapshot, or when
 //! the process becomes exposed. A recovery drops them: the process writes them again, or others.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -16,12 +17,16 @@ use syscalls::row::Arg;
 use syscalls::wire::WireCall;
 
 use super::effects;
+use super::observed;
 use super::output_writer::{Piece, Stream};
+use super::outputs::{identity, link};
 use super::subject::Subject;
 use crate::files::file_systems::is_local_at;
 
 /// Most bytes that are held for a file or a terminal. A pipe gets only what it has room for.
 const BYTES_MAX: usize = 4 << 20;
+/// Most bytes of writes from the log. Their credit keeps those of a few files below it.
+const LOGGED_BYTES_MAX: usize = 256 << 20;
 /// Most writes that are held.
 const PIECES_MAX: usize = 64 << 10;
 
@@ -32,8 +37,9 @@ pub(super) struct HeldOutput {
     /// Time of the first write, or of the first close that others are waiting to notice.
     since: Option<Instant>,
     bytes: usize,
-    /// Whether one is for a regular file.
-    has_file: bool,
+    logged_bytes: usize,
+    /// The regular files among their targets, by device and inode.
+    files: HashSet<(u64, u64)>,
     /// By descriptor, each with the most bytes that may be held when it is written.
     streams: HashMap<i32, (Arc<Stream>, usize)>,
 }
@@ -99,7 +105,7 @@ fn open(deputy: Subject<'_>, fd: i32) -> Option<(Arc<Stream>, usize)> {
     };
     let stream = Stream {
         pid: deputy.pid,
-        file,
+        file: Arc::new(file),
         is_file: meta.is_file(),
         errors: Arc::clone(deputy.write_errors),
     };
@@ -135,12 +141,61 @@ impl HeldOutput {
         let data = data_of(call).filter(|data| !data.is_empty())?;
         let bytes = data.len();
         (self.bytes + bytes <= room).then_some(())?;
+        if stream.is_file {
+            self.files.insert(identity(&stream.file.metadata().ok()?));
+        }
         self.streams.insert(fd, (Arc::clone(&stream), room));
         self.begin();
         self.bytes += bytes;
-        self.has_file |= stream.is_file;
-        self.pieces.push(Piece { stream, data });
+        self.pieces.push(Piece {
+            stream,
+            at: None,
+            data,
+        });
         Some(bytes as i64)
+    }
+
+    /// Holds a write from the log. `None`: there is no room.
+    pub(super) fn hold_logged(&mut self, piece: Piece) -> Option<()> {
+        self.logged_bytes += piece.data.len();
+        if self.pieces.len() >= PIECES_MAX || self.logged_bytes > LOGGED_BYTES_MAX {
+            return None;
+        }
+        self.files
+            .insert(identity(&piece.stream.file.metadata().ok()?));
+        self.begin();
+        self.pieces.push(piece);
+        Some(())
+    }
+
+    pub(super) fn has_printed_to_file(&self) -> bool {
+        self.pieces
+            .iter()
+            .any(|piece| piece.stream.is_file && piece.at.is_none())
+    }
+
+    /// Whether a call of process `pid` may name one of the files.
+    fn is_named_by(&self, pid: i32, call: &WireCall<'_>) -> bool {
+        let Some(row) = syscalls::row(call.nr) else {
+            return true;
+        };
+        let is_held = |path: &Path| {
+            std::fs::metadata(path).is_ok_and(|meta| self.files.contains(&identity(&meta)))
+        };
+        let by_path = |index| match call.path(index) {
+            // Such a path means something else to us.
+            Some(path) if observed::is_kernels(path) => true,
+            Some(path) => is_held(&match (path.strip_prefix("/"), call.args[0] as i32) {
+                (Ok(below), _) => Path::new(&format!("/proc/{pid}/root")).join(below),
+                (_, fd) if index == 1 && fd >= 0 => link(pid, fd).join(path),
+                _ => Path::new(&format!("/proc/{pid}/cwd")).join(path),
+            }),
+            None => false,
+        };
+        syscalls::descriptor_use::named(row, &call.args).any(|fd| is_held(&link(pid, fd)))
+            || (0..row.args.len())
+                .filter(|index| row.args[*index] == Arg::Path)
+                .any(by_path)
     }
 
     /// Forgets what the descriptors are: a call may have replaced them.
@@ -149,19 +204,14 @@ impl HeldOutput {
     }
 
     /// Whether `call` could miss the output, or may wait for an answer to it.
-    pub(super) fn is_needed_by(&self, call: &WireCall<'_>) -> bool {
-        let names_file = || {
-            syscalls::row(call.nr).is_none_or(|row| {
-                let mut named = syscalls::descriptor_use::named(row, &call.args);
-                row.args.contains(&Arg::Path) || named.next().is_some()
-            })
-        };
+    pub(super) fn is_needed_by(&self, pid: i32, call: &WireCall<'_>) -> bool {
         // The host's own calls ask about a descriptor, or have an effect and so release all.
         !self.is_empty()
             && !call.is_internal()
             && printed_to(call).is_none()
             && i64::from(call.nr) != libc::SYS_close
-            && (effects::follows_output(call.nr) || self.has_file && names_file())
+            && (effects::follows_output(call.nr)
+                || !self.files.is_empty() && self.is_named_by(pid, call))
     }
 
     pub(super) fn into_pieces(self) -> Vec<Piece> {

@@ -19,6 +19,7 @@ use zerocopy::FromBytes;
 use super::effects::Effect;
 use super::held_output::{self, HeldOutput};
 use super::observed::Observed;
+use super::output_writer::Piece;
 use super::outputs::{self, Before, Outputs};
 use super::printed::Printed;
 pub(crate) use super::receipts::Patches;
@@ -212,27 +213,32 @@ impl Journal {
         is_undoable
     }
 
-    /// Prepares for a write from the log, `at` an offset. Returns whether it can be undone.
-    pub(super) fn begin_write(
+    /// Prepares for a write from the log. Returns whether it can be undone: a second run is compared only in what it prints, and in
+    /// the files that it opens itself.
+    pub(super) fn begin_write(&mut self, deputy: Subject<'_>, fd: i32) -> bool {
+        self.changes += 1;
+        self.owns(fd) && self.outputs.is_untouched(deputy.pid, fd)
+    }
+
+    /// Whether a file may get write credit. The offset of one with held prints is not known yet.
+    pub(super) fn can_hold_writes(&self) -> bool {
+        !self.shares_memory && !self.held.has_printed_to_file()
+    }
+
+    /// Holds a write from the log, `at` an offset. `None`: it has to be made.
+    pub(super) fn hold_write(
         &mut self,
         deputy: Subject<'_>,
         fd: i32,
-        at: Option<u64>,
-        data: &[u8],
-    ) -> bool {
+        (at, data): (Option<u64>, &[u8]),
+    ) -> Option<()> {
+        if self.observed.is_some() || self.shares_memory || self.owns(fd) {
+            return None;
+        }
         self.changes += 1;
-        if self.owns(fd) && self.outputs.is_untouched(deputy.pid, fd) {
-            return true;
-        }
-        if self.observed.is_some() {
-            // A second run is compared only in what it prints, and in the files that it opens itself.
-            return false;
-        }
-        let file = self
-            .touch(deputy, fd)
-            .map(|former| Arc::clone(&former.file));
-        at.zip(file)
-            .is_some_and(|(at, file)| self.outputs.extend(file, at, data))
+        let file = Arc::clone(&self.touch(deputy, fd)?.file);
+        self.held
+            .hold_logged(Piece::deferred(deputy, file, Some(at?), data.to_vec()))
     }
 
     pub(super) fn end_write(&mut self, deputy: Subject<'_>, fd: i32) -> bool {

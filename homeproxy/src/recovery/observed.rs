@@ -177,7 +177,7 @@ fn observe(path: PathBuf, follows: bool, opens: bool) -> Seen {
     })
 }
 
-fn is_kernels(path: &Path) -> bool {
+pub(super) fn is_kernels(path: &Path) -> bool {
     ["/proc", "/sys", "/dev"]
         .iter()
         .any(|top| path.starts_with(top))

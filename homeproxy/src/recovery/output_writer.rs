@@ -4,11 +4,13 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{ErrorKind, Write};
+use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use sys::thread::{SMALL_STACK_BYTES, lock};
 
+use super::subject::Subject;
 use crate::process::write_errors::WriteErrors;
 use crate::user_message;
 
@@ -18,7 +20,7 @@ const FULL_PAUSE: Duration = Duration::from_millis(1);
 /// A copy of a descriptor of process `pid`.
 pub(super) struct Stream {
     pub(super) pid: i32,
-    pub(super) file: File,
+    pub(super) file: Arc<File>,
     pub(super) is_file: bool,
     pub(super) errors: Arc<WriteErrors>,
 }
@@ -26,6 +28,8 @@ pub(super) struct Stream {
 /// One write. It stays one: it may be atomic, pipe(7).
 pub(super) struct Piece {
     pub(super) stream: Arc<Stream>,
+    /// `None`: at the offset of the descriptor.
+    pub(super) at: Option<u64>,
     pub(super) data: Vec<u8>,
 }
 
@@ -73,12 +77,40 @@ impl OutputWriter {
 }
 
 impl Piece {
+    /// A write that the host of `deputy` has answered.
+    pub(super) fn deferred(
+        deputy: Subject<'_>,
+        file: Arc<File>,
+        at: Option<u64>,
+        data: Vec<u8>,
+    ) -> Piece {
+        let is_file = file.metadata().is_ok_and(|meta| meta.is_file());
+        let stream = Stream {
+            pid: deputy.pid,
+            file,
+            is_file,
+            errors: Arc::clone(deputy.write_errors),
+        };
+        Piece {
+            stream: Arc::new(stream),
+            at,
+            data,
+        }
+    }
+
     /// After an error of a pipe or a terminal the data are lost, as they are natively when the reader ends before it has read
     /// them. The process gets the error from a later write.
     fn write(self) {
         let (stream, mut data) = (&*self.stream, self.data.as_slice());
         while !data.is_empty() {
-            match (&stream.file).write(data) {
+            let written = match self.at {
+                Some(at) => stream.file.write_at(
+                    data,
+                    at.saturating_add((self.data.len() - data.len()) as u64),
+                ),
+                None => (&*stream.file).write(data),
+            };
+            match written {
                 Ok(bytes @ 1..) => data = &data[bytes..],
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {

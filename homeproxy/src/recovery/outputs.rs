@@ -1,11 +1,10 @@
-//! Files that a process has written since its snapshot. What it has added can be taken back, and small overwrites.
+//! Files that a program has created or filled since its start. They are taken back before it starts again.
 
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::SystemTime;
 
 use crate::files::file_systems::is_local_at;
@@ -13,9 +12,6 @@ use crate::files::file_systems::is_local_at;
 /// `/dev/null`, `/dev/zero`, `/dev/random` and `/dev/urandom`.
 const HARMLESS_DEVICES: [(u32, u32); 4] = [(1, 3), (1, 5), (1, 8), (1, 9)];
 
-/// Most overwrites of one file, and most bytes of each.
-const OVERWRITES_MAX: usize = 64;
-const OVERWRITE_BYTES_MAX: usize = 64 << 10;
 const CHANGED: &str = "another process has changed the file";
 
 /// What a path named before a program opened it for writing. Former content could not be brought back.
@@ -30,37 +26,12 @@ pub(super) enum Before {
 #[derive(Default)]
 pub(super) struct Outputs(HashMap<(u64, u64), Output>);
 
+/// It is not kept open: then it could not be executed.
 struct Output {
-    origin: Origin,
+    path: PathBuf,
+    before: Before,
     /// Length after the last write of the process. Another one means that somebody else has written.
     length: u64,
-    /// The content of the snapshot that it has replaced, in that order.
-    overwrites: Vec<Overwrite>,
-}
-
-/// Such as the header that a compiler fills in last.
-struct Overwrite {
-    at: u64,
-    former: Vec<u8>,
-    written: Vec<u8>,
-}
-
-impl Overwrite {
-    fn undo(&self, file: &File) -> io::Result<()> {
-        let mut now = vec![0; self.written.len()];
-        file.read_exact_at(&mut now, self.at)?;
-        match now == self.written {
-            true => file.write_all_at(&self.former, self.at),
-            false => Err(io::Error::other(CHANGED)),
-        }
-    }
-}
-
-enum Origin {
-    /// The process has opened it since. It is not kept open: then it could not be executed.
-    Opened(PathBuf, Before),
-    /// It was open in the snapshot, with this length and time of its last change.
-    Open(Arc<File>, u64, SystemTime),
 }
 
 pub(super) fn identity(meta: &Metadata) -> (u64, u64) {
@@ -114,11 +85,7 @@ impl Outputs {
 
     /// Paths of the files that the process has opened.
     pub(super) fn paths(&self) -> Vec<PathBuf> {
-        let path = |output: &Output| match &output.origin {
-            Origin::Opened(path, _) => Some(path.clone()),
-            Origin::Open(..) => None,
-        };
-        self.0.values().filter_map(path).collect()
+        self.0.values().map(|output| output.path.clone()).collect()
     }
 
     /// Whether each file that has content is open as one of the descriptors `fds` of process `pid`.
@@ -143,52 +110,20 @@ impl Outputs {
             Before::Empty(former, _) => former == identity(&meta),
         };
         let output = self.0.entry(identity(&meta)).or_insert(Output {
-            origin: Origin::Opened(path, before),
+            path,
+            before,
             length: 0,
-            overwrites: Vec::new(),
         });
-        let is_opened = matches!(output.origin, Origin::Opened(..)) && output.length == 0;
-        is_meant && is_opened && meta.is_file() && is_local_at(&link)
+        is_meant && output.length == 0 && meta.is_file() && is_local_at(&link)
     }
 
     /// Whether descriptor `fd` of process `pid` is a file that it has opened, and that nobody else has written.
     pub(super) fn is_untouched(&self, pid: i32, fd: i32) -> bool {
         fs::metadata(link(pid, fd)).is_ok_and(|meta| {
-            self.0.get(&identity(&meta)).is_some_and(|output| {
-                matches!(output.origin, Origin::Opened(..)) && output.length == meta.len()
-            })
+            self.0
+                .get(&identity(&meta))
+                .is_some_and(|output| output.length == meta.len())
         })
-    }
-
-    /// Prepares for a write `at` an offset of a `file` that was open in the snapshot. Returns whether it can be undone.
-    pub(super) fn extend(&mut self, file: Arc<File>, at: u64, data: &[u8]) -> bool {
-        let Ok((meta, modified)) = file
-            .metadata()
-            .and_then(|meta| Ok((meta.clone(), meta.modified()?)))
-        else {
-            return false;
-        };
-        let output = self.0.entry(identity(&meta)).or_insert(Output {
-            origin: Origin::Open(file, meta.len(), modified),
-            length: meta.len(),
-            overwrites: Vec::new(),
-        });
-        let (Origin::Open(file, end, _), true) = (&output.origin, output.length == meta.len())
-        else {
-            return false;
-        };
-        let mut former = vec![0; data.len().min(end.saturating_sub(at) as usize)];
-        if former.is_empty() {
-            return true;
-        }
-        let fits = former.len() <= OVERWRITE_BYTES_MAX && output.overwrites.len() < OVERWRITES_MAX;
-        let is_saved = fits && file.read_exact_at(&mut former, at).is_ok();
-        output.overwrites.push(Overwrite {
-            at,
-            written: data[..former.len()].to_vec(),
-            former,
-        });
-        is_saved
     }
 
     /// Records the length of a file behind a write of process `pid`. Returns whether the file is known.
@@ -202,28 +137,16 @@ impl Outputs {
     /// Makes the files as they were, or none if somebody else has written, moved or replaced one.
     pub(super) fn undo(&self) -> io::Result<()> {
         for (known, output) in &self.0 {
-            let meta = match &output.origin {
-                Origin::Opened(path, _) => fs::symlink_metadata(path)?,
-                Origin::Open(file, ..) => file.metadata()?,
-            };
+            let meta = fs::symlink_metadata(&output.path)?;
             if (identity(&meta), meta.len()) != (*known, output.length) {
                 return Err(io::Error::other(CHANGED));
             }
         }
-        let cut =
-            |file: &File, length, modified| file.set_len(length).and(file.set_modified(modified));
-        self.0.values().try_for_each(|output| match &output.origin {
-            Origin::Opened(path, Before::Absent) => fs::remove_file(path),
-            Origin::Opened(path, Before::Empty(_, modified)) => {
-                cut(&File::options().write(true).open(path)?, 0, *modified)
-            }
-            Origin::Open(file, length, modified) => {
-                output
-                    .overwrites
-                    .iter()
-                    .rev()
-                    .try_for_each(|of| of.undo(file))?;
-                cut(file, *length, *modified)
+        self.0.values().try_for_each(|output| match output.before {
+            Before::Absent => fs::remove_file(&output.path),
+            Before::Empty(_, modified) => {
+                let file = File::options().write(true).open(&output.path)?;
+                file.set_len(0).and(file.set_modified(modified))
             }
         })
     }

@@ -68,7 +68,10 @@ impl SignalWatch {
         let how = libc::SIG_BLOCK as u64;
         mailbox.call(Call::new(libc::SYS_rt_sigprocmask, &[how, base, 0, 8]));
         let pid = thread.deputy.pid;
-        self.inbox.order(Order::HoldSignals { pid });
+        let (done, blocked) = std::sync::mpsc::channel();
+        self.inbox.order(Order::HoldSignals { pid, done });
+        // Before the call returns: a signal that has stopped another thread is not pending, and a signalfd would miss it.
+        let _ = blocked.recv();
         self.watch(thread, mailbox);
     }
 

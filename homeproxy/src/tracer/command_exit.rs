@@ -1,25 +1,22 @@
-//! The command is stopped at its end until its statistics, or the hints of `--confine`, are written. Without
-//! either nothing stops at its end.
+//! Whoever waits for the command finds its statistics written, and its files closed. So one of its threads stays stopped at its end until then.
 
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 
-use protocol::messages::control::ToHost;
 use sys::proc_text::{set_field, status_field};
 use sys::ptrace;
+use sys::thread::SMALL_STACK_BYTES;
 
 use super::resume::Resume;
-use super::{Deadline, Event, Question, Result, Step, Tracer};
-use crate::process::deputy::Deputy;
+use super::{Event, Question, Result, Tracer};
+use crate::inbox::Order;
 use crate::signals::pending::set::bit;
 
-/// Longest time that a killed command waits for its statistics.
-const HOLD_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The last thread of the command, stopped at its end.
+/// That thread, and the wait status of the command.
+#[derive(Clone, Copy)]
 pub(super) struct HeldCommand {
     tid: i32,
     status: i32,
-    _deadline: Deadline,
 }
 
 /// Returns whether a thread ends without a stop. One that was about to end when another ended the
@@ -34,8 +31,7 @@ fn is_ending(tid: i32) -> bool {
 }
 
 impl Tracer {
-    /// Handles a thread that is about to end. The statistics are written while the last thread of
-    /// the command is stopped, so that a process that waits for the command finds them.
+    /// Handles a thread that is about to end.
     pub(super) fn exiting(&mut self, tid: i32) -> Result<()> {
         let status = ptrace::event_message(tid)? as i32;
         if self
@@ -46,63 +42,102 @@ impl Tracer {
             self.tell(Event::Ending { pid: tid });
         }
         self.note_cpu_time(tid);
-        let tracee = self.tracees.get_mut(&tid);
-        let of_command = tracee.is_some_and(|tracee| {
+        let leader = self.tracees.get_mut(&tid).and_then(|tracee| {
             tracee.exiting = Some(status);
-            tracee.pid == self.command
+            tracee.thread.clone().filter(|_| tracee.pid == tid)
         });
-        let mut threads = self.tracees.iter().filter(|(_, t)| t.pid == self.command);
-        if of_command && threads.all(|(tid, t)| t.exiting.is_some() || is_ending(*tid)) {
-            let leader = self.tracees.get(&self.command);
-            let status = leader.and_then(|t| t.exiting).unwrap_or(status);
-            let thread = leader.and_then(|t| t.thread.clone());
-            if !self.is_command_over
-                && let Some(thread) = thread
-            {
-                return self.hold(tid, status, &thread.deputy);
-            }
-            self.report(status);
+        if let Some(leader) =
+            leader.filter(|of| status == libc::SIGKILL && !of.deputy.is_body_over.load(SeqCst))
+        {
+            return self.await_flush(&leader);
         }
-        self.then(tid, move |tracer| tracer.resume(tid, Resume::Run));
+        self.let_exit(tid);
         Ok(())
+    }
+
+    /// Resumes a thread at its end, unless the command would end with it.
+    pub(super) fn let_exit(&mut self, tid: i32) {
+        let resumed = match (self.final_status(tid), &mut self.held) {
+            // The leader is best: once it has ended, only its tracer could pass its end on.
+            (_, Some(held)) if tid == self.command => std::mem::replace(&mut held.tid, tid),
+            (Some(status), None) => return self.hold_command(HeldCommand { tid, status }),
+            _ => tid,
+        };
+        self.then(resumed, move |tracer| tracer.resume(resumed, Resume::Run));
+    }
+
+    /// Returns the wait status of the command, if `tid` is one of its threads and all of them are ending.
+    fn final_status(&self, tid: i32) -> Option<i32> {
+        let own = self
+            .tracees
+            .get(&tid)
+            .filter(|tracee| tracee.pid == self.command)?;
+        let leader = self.tracees.get(&self.command)?;
+        // The leader of a guest may have yet to wait for its host.
+        let is_early = tid != self.command
+            && (self.killed.contains_key(&self.command)
+                || leader.thread.is_some() && leader.exiting.is_none());
+        let mut threads = self.tracees.iter().filter(|(_, t)| t.pid == self.command);
+        let are_ending =
+            !is_early && threads.all(|(tid, t)| t.exiting.is_some() || is_ending(*tid));
+        leader.exiting.or(own.exiting).filter(|_| are_ending)
+    }
+
+    fn hold_command(&mut self, held: HeldCommand) {
+        self.held = Some(held);
+        self.report(held.status);
+        if self
+            .tracees
+            .values()
+            .any(|tracee| tracee.pid != self.command)
+        {
+            self.then(held.tid, |tracer| {
+                tracer.close_files_of_command();
+                Ok(())
+            });
+        }
+    }
+
+    /// Closes what the processes that outlive the command do not need, and then has it released.
+    fn close_files_of_command(&mut self) {
+        let job = Arc::clone(&self.job);
+        job.mapped.release_of(self.command);
+        job.delegations.end_credit(self.command);
+        let close = move || {
+            job.delegations.close_all();
+            job.narrator.finish();
+            job.inbox.order(Order::FilesClosed);
+        };
+        if sys::thread::spawn("close-files", SMALL_STACK_BYTES, close).is_err() {
+            self.release_command();
+        }
+    }
+
+    pub(super) fn release_command(&mut self) {
+        if let Some(HeldCommand { tid, .. }) = self.held.take() {
+            self.then(tid, move |tracer| tracer.resume(tid, Resume::Run));
+        }
+    }
+
+    /// If nothing but the held thread is left of the job, treats the command as ended. Returns that thread, which is still stopped.
+    pub(super) fn take_last_thread(&mut self) -> Option<i32> {
+        let HeldCommand { tid, status } = self.held?;
+        if self
+            .tracees
+            .keys()
+            .any(|other| ![tid, self.command].contains(other))
+        {
+            return None;
+        }
+        self.ended(tid, status);
+        self.ended(self.command, status);
+        Some(tid)
     }
 
     /// Records the CPU time of process `pid`, if there is one that has not ended.
     fn note_cpu_time(&self, pid: i32) {
         let (journal, accounts) = (&self.job.journal, &self.job.accounts);
         journal.sample_cpu_time(pid, accounts.elsewhere(pid));
-    }
-
-    /// Keeps the killed command stopped, and notifies its body of the signal.
-    fn hold(&mut self, tid: i32, status: i32, deputy: &Deputy) -> Result<()> {
-        let give_up = Step::of(tid, |tracer| {
-            tracer.tell_command_over(tracer.command);
-            Ok(())
-        });
-        let _deadline = self.agenda.at(Instant::now() + HOLD_TIMEOUT, give_up);
-        self.held = Some(HeldCommand {
-            tid,
-            status,
-            _deadline,
-        });
-        let mut info = [0; 128];
-        info[..4].copy_from_slice(&libc::SIGKILL.to_ne_bytes());
-        self.job.deputies.tell_signal(deputy, |seq| ToHost::Signal {
-            pid: deputy.pid,
-            tid: 0,
-            seq,
-            info,
-        });
-        Ok(())
-    }
-
-    /// The host of process `pid` has nothing more to report. Resumes the command at its end, if it is that.
-    pub(super) fn tell_command_over(&mut self, pid: i32) {
-        self.is_command_over |= pid == self.command;
-        if let Some(HeldCommand { tid, status, .. }) = self.held.take_if(|_| pid == self.command) {
-            self.report(status);
-            self.then(tid, move |tracer| tracer.resume(tid, Resume::Run));
-        }
     }
 
     /// Has the statistics of the command written, which ends with `status`.

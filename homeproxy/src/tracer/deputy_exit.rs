@@ -17,7 +17,7 @@ impl Tracer {
     /// Accounts for the body of process `pid`, and ends its deputy if there is a `wait_status`.
     pub(super) fn body_ended(&mut self, pid: i32, wait_status: Option<i32>) {
         self.tell(Event::Ending { pid });
-        self.tell_command_over(pid);
+        self.body_is_over(pid);
         if let Some(status) = wait_status {
             self.then(pid, move |tracer| tracer.end(pid, status));
         }

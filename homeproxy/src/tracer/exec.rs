@@ -21,7 +21,7 @@ use sys::thread::lock;
 
 use super::migration::to_host::stays;
 use super::resume::Resume;
-use super::{Event, Program, Question, Result, Start, Tracer, home_options, options_at_home};
+use super::{Event, HOME_OPTIONS, Program, Question, Result, Start, Tracer, options_at_home};
 use crate::accounting::fact::Fact;
 use crate::process::guest_clock::GuestClock;
 use crate::process::parts::{Handover, Parts};
@@ -214,7 +214,10 @@ impl Tracer {
                     self.forget(pid);
                     return ptrace::detach(pid, 0);
                 }
-                ptrace::set_options(pid, options_at_home(&self.job, stops_at_end))?;
+                ptrace::set_options(
+                    pid,
+                    options_at_home(&self.job, stops_at_end || pid == self.command),
+                )?;
                 self.watch_attacher(pid);
                 self.resume(pid, Resume::Run)
             }
@@ -291,7 +294,7 @@ impl Tracer {
         let offered = self.job.mapped.offer(pid, &image);
         offered.map_err(|reason| stays(pid, reason))?;
         let step = |doing| ImageError::step(doing, pid);
-        let options = home_options(&self.job) | options::EXITKILL;
+        let options = HOME_OPTIONS | options::EXITKILL;
         ptrace::set_options(pid, options).map_err(step("set the tracing options"))?;
         let pidfd = pidfd::open(pid).map_err(step("open the process"))?;
         let has_shadow = self.job.debuggers.has_sanitizer(pid);

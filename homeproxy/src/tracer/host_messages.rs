@@ -93,6 +93,7 @@ impl Tracer {
             }
             ToHome::Cannot { body, reason } => self.ask_about_end(body.pid, Err(reason)),
             ToHome::Starved { body, reason } => self.cannot(body.pid, &reason)?,
+            ToHome::Flushed { pid } if self.leads_at(pid, host) => self.body_is_over(pid),
             ToHome::Unborn { pid } if self.leads_at(pid, host) => end_orphan(pid),
             ToHome::Say { pid, text } if self.is_at(pid, host) => {
                 _ = user_message::write(pid, &text)
@@ -196,7 +197,7 @@ impl Tracer {
 
     /// Handles a process that cannot run on its host.
     pub(super) fn cannot(&mut self, pid: i32, reason: &Reason) -> Result<()> {
-        self.tell_command_over(pid);
+        self.body_is_over(pid);
         self.job.precopies.end(pid);
         if self.has_image(pid) {
             return self.bring_back(pid, reason);

@@ -397,7 +397,7 @@ impl Core {
 
     /// Kills a guest of whose body no report is to be expected.
     pub(crate) fn kill_guest(&mut self, pid: i32) {
-        self.0.tell_command_over(pid);
+        self.0.body_is_over(pid);
         self.0.job.mapped.release_of(pid);
         sys::ptrace::kill_if_alive(pid);
     }

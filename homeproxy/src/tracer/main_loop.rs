@@ -15,13 +15,17 @@ impl Core {
         Tracer::attach(job).map(Core)
     }
 
-    /// Traces until no process of the job is left. `features` gets all notices.
+    /// Traces until no process of the job is left. `features` gets all notices. Returns a thread of the command, if that is
+    /// the last one and is still stopped at its end.
     #[expect(clippy::disallowed_methods, reason = "the main loop reaps")]
-    pub(crate) fn run(mut self, mut features: impl FnMut(&mut Core, Notice)) {
+    pub(crate) fn run(mut self, mut features: impl FnMut(&mut Core, Notice)) -> Option<i32> {
+        let mut last = None;
         // The first program has to know the offers.
         self.obey_orders(&mut features);
         loop {
-            while let Ok(Some((tid, change))) = ptrace::next_change() {
+            while let Ok(Some((tid, change))) =
+                ptrace::next_change(|child| self.0.observe_parent(child))
+            {
                 recorder::event!("stop {tid} {change:?}");
                 match change {
                     Change::Ended(status) => self.0.ended(tid, status),
@@ -38,6 +42,8 @@ impl Core {
                 self.0.agenda.push(step);
                 self.finish_step(&mut features);
             }
+            last = last.or_else(|| self.0.take_last_thread());
+            self.finish_step(&mut features);
             self.0.wake = None;
             features(&mut self, Notice::Idle);
             // What one feature has done may be news to another that was polled before it.
@@ -53,6 +59,7 @@ impl Core {
         for host in self.0.job.hosts.all_ready() {
             host.tell(&ToHost::Shutdown);
         }
+        last
     }
 
     fn obey_orders(&mut self, features: &mut impl FnMut(&mut Core, Notice)) {

@@ -36,6 +36,8 @@ impl Tracer {
             Order::Interrupt { tid, request } => self.interrupt(tid, request),
             Order::Free { tid, request } => self.end_call(tid, request),
             Order::End { pid, wait_status } => self.end(pid, wait_status)?,
+            Order::WritesFinished { pid } => self.writes_finished(pid),
+            Order::FilesClosed => self.release_command(),
             Order::EndThread { tid } => self.end_thread(tid),
             Order::FileChanges { pid, why } if self.deputy(pid).is_some() => {
                 self.recall_home(pid, why, false)
@@ -45,7 +47,7 @@ impl Tracer {
             Order::Move { who, to, done } => self.move_asked(who, &to, &done),
             Order::Examine { pid, done } => self.examine(pid, done),
             Order::Feature(request) => self.ask(Question::Request(request)),
-            Order::HoldSignals { pid } => self.block_signals(pid),
+            Order::HoldSignals { pid, done: _done } => self.block_signals(pid),
             Order::SetMask { tid, program, done } => {
                 self.set_mask(tid, program);
                 let _ = done.send(());

@@ -9,7 +9,7 @@ use reasons::Reason;
 use sys::process::threads;
 use sys::ptrace::{self, options};
 
-use super::{Tracer, home_options};
+use super::{HOME_OPTIONS, Tracer};
 use crate::accounting::fact::Fact;
 use crate::hosts::Host;
 
@@ -24,10 +24,7 @@ impl Tracer {
         self.has_started = true;
         self.adopt(pid, pid, None);
         // Without a stop at its end: nobody would resume a process that is killed half made. ESRCH: so does `make` fail.
-        let _ = ptrace::set_options(
-            pid,
-            home_options(&self.job) & !options::EXIT | options::EXITKILL,
-        );
+        let _ = ptrace::set_options(pid, HOME_OPTIONS & !options::EXIT | options::EXITKILL);
         let mut born = Vec::new();
         match make(&mut born) {
             Some((checkpoint, signals)) => self.resume_restarted(&checkpoint, &signals, host),
@@ -69,7 +66,7 @@ impl Tracer {
         }
         for thread in images().flat_map(|image| &image.threads) {
             self.attempt(thread.tid, "resume it", |tracer| {
-                ptrace::set_options(thread.tid, home_options(&tracer.job))?;
+                ptrace::set_options(thread.tid, HOME_OPTIONS)?;
                 tracer.resume_at_home(thread.tid, thread.unfinished)
             });
         }

@@ -26,7 +26,7 @@ pub(super) struct Tracee {
     pub(super) newborn: bool,
     /// Whether it is in a group-stop.
     pub(super) stopped: bool,
-    /// Wait status with which it is about to end. Known only where statistics are kept.
+    /// Wait status with which it is about to end. Not every thread stops there.
     pub(super) exiting: Option<i32>,
     /// Internal signal for the deputy, which its body does not receive.
     pub(super) own_signal: Option<i32>,

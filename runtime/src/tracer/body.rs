@@ -34,6 +34,8 @@ pub(crate) struct Body {
     pub(crate) refused: RefusedInstructions,
     /// Whether the room of its C library for saved registers has been enlarged since the program's start here.
     pub(crate) has_register_room: bool,
+    /// Its deputy has been killed, and waits for what it has written.
+    pub(crate) owes_flush: bool,
 }
 
 /// Home's order to send an image.
@@ -79,6 +81,7 @@ impl Body {
             baseline: None,
             refused: RefusedInstructions::default(),
             has_register_room: false,
+            owes_flush: false,
         }
     }
 

@@ -52,6 +52,17 @@ impl Tracer {
         });
     }
 
+    /// Kills the body of a process that has been killed at home. Its end is the answer.
+    pub(crate) fn kill_and_flush(&mut self, pid: i32) {
+        match self.bodies.get_mut(&pid) {
+            Some(body) => {
+                body.owes_flush = true;
+                body.process.outer.kill_if_alive();
+            }
+            None => self.tell(&ToHome::Flushed { pid }),
+        }
+    }
+
     /// A thread has ended and is reaped. If it is a leader, its process has ended.
     pub(crate) fn ended(&mut self, outer: HostTid, wait_status: i32) {
         if let Some(birth) = self.births.forget(outer) {
@@ -93,9 +104,10 @@ impl Tracer {
             self.leave_if_still(process.pid);
             return;
         }
-        if let Some(mut body) = self.bodies.remove(&process.pid) {
+        let owes_flush = self.bodies.remove(&process.pid).is_some_and(|mut body| {
             body.end_precopy();
-        }
+            body.owes_flush
+        });
         self.supervisor
             .files
             .delegations
@@ -107,15 +119,18 @@ impl Tracer {
             .objects
             .tell_changes(&self.supervisor.home);
         // A guest that this host has killed continues at home, with its objects.
-        if !self.supervisor.settings.survive || wait_status != libc::SIGKILL {
+        if !self.supervisor.settings.survive || wait_status != libc::SIGKILL || owes_flush {
             self.supervisor.shared_memory.tell_unused();
         }
         self.frozen.thaw(process.body);
         self.leave_without(process.pid);
         process.reports.send_statistics(&self.supervisor.home);
+        if owes_flush {
+            self.tell(&ToHome::Flushed { pid: process.pid });
+        }
         if let Some(arrival) = successor {
             self.admit(arrival);
-        } else if !process.migration.is_superseded() && !self.init.is_ending() {
+        } else if !owes_flush && !process.migration.is_superseded() && !self.init.is_ending() {
             let (body, pid) = (process.body, process.pid);
             if wait_status == libc::SIGKILL
                 && !self.supervisor.settings.survive

@@ -161,7 +161,12 @@ impl Order {
             // A body that is still in transit stops before its first instruction.
             Order::Home(ToHost::Freeze { .. } | ToHost::Thaw { .. }) => None,
             // These belong to the process, whichever body it has by now.
-            Order::Home(ToHost::Signal { .. } | ToHost::Waits { .. } | ToHost::Kill { .. }) => None,
+            Order::Home(
+                ToHost::Signal { .. }
+                | ToHost::Waits { .. }
+                | ToHost::Kill { .. }
+                | ToHost::KillAndFlush { .. },
+            ) => None,
             // A template belongs to no process.
             Order::StartZygote { .. } | Order::EndZygote { .. } => None,
             // These end the runtime.

@@ -139,6 +139,7 @@ impl Tracer {
                     process.outer.kill_if_alive();
                 }
             }
+            ToHost::KillAndFlush { pid } => self.kill_and_flush(pid),
             ToHost::Freeze { body } => self.freeze(body),
             ToHost::Thaw { body } => {
                 for outer in self.frozen.thaw(body) {

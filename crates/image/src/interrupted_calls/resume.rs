@@ -12,6 +12,7 @@ use sys::seccomp::NOWHERE;
 
 use crate::interrupted_calls::begun::BegunCall;
 use crate::interrupted_calls::mmsg::PartMessage;
+use crate::interrupted_calls::observed_waits::{ENDED_BY_ANY, ObservedWaits};
 use crate::interrupted_calls::socket_timeout::{Limited, Socket};
 use crate::interrupted_calls::wait_start::{Seen, stops_of};
 use crate::interrupted_calls::{
@@ -70,18 +71,6 @@ pub fn ignores(tid: i32, signal: i32) -> bool {
     is_ignored || by_default.contains(&signal) && !is_caught
 }
 
-/// Calls that return EINTR after any signal, even without a handler, signal(7).
-const ENDED_BY_ANY: [i64; 8] = [
-    libc::SYS_io_getevents,
-    libc::SYS_io_uring_enter,
-    libc::SYS_epoll_wait,
-    libc::SYS_epoll_pwait,
-    libc::SYS_epoll_pwait2,
-    libc::SYS_semop,
-    libc::SYS_semtimedop,
-    libc::SYS_rt_sigtimedwait,
-];
-
 /// A call that an ignored signal has ended, and that its thread makes again.
 #[derive(Debug)]
 pub struct Again {
@@ -114,6 +103,7 @@ pub struct Shortenings {
     running: HashMap<i32, Running>,
     /// Waits that had returned when their thread was stopped, perhaps because of an interruption.
     interrupted: HashMap<i32, Seen>,
+    observed: ObservedWaits,
     /// Calls that threads were resumed to repeat, each with the number of times that its thread had slept by then.
     repeated: HashMap<i32, (BegunCall, u64)>,
     /// Whether this node executes a call. If not, the thread only waits here for the result: the
@@ -167,6 +157,7 @@ impl Shortenings {
         Shortenings {
             running: HashMap::new(),
             interrupted: HashMap::new(),
+            observed: ObservedWaits::default(),
             repeated: HashMap::new(),
             is_made_here,
         }
@@ -252,6 +243,13 @@ impl Shortenings {
     pub fn call_from_nowhere(&mut self, tid: i32) {
         if let Some(running) = self.running.get_mut(&tid) {
             running.from_nowhere = true;
+        }
+    }
+
+    /// Notes the deadline of thread `tid`, which is not stopped, if an ignored signal would make it forget that.
+    pub fn observe(&mut self, tid: i32) {
+        if !self.is_running(tid) {
+            self.observed.observe(tid);
         }
     }
 
@@ -379,8 +377,7 @@ impl Shortenings {
 
     /// Thread `tid`, whose program runs on this node, is about to receive `signal`. If the program
     /// ignores that signal, the kernel has woken the thread only because it is traced: the thread
-    /// then makes its call again. For the first such signal the kernel does not tell how long the
-    /// thread had waited, so a wait with a time limit begins anew.
+    /// then makes its call again. A wait with a timeout begins anew unless it has been [observed](Self::observe).
     ///
     /// # Errors
     /// The thread has ended.
@@ -401,6 +398,7 @@ impl Shortenings {
             .filter(|wait| wait.nr == nr);
         let of_its_socket = || of_socket(nr, Socket::of(tid, nr, &args)?.limit()?, now_ns());
         let rest = seen
+            .or(self.observed.take(tid))
             .or_else(|| of_call(tid, nr, &args, now_ns()))
             .or_else(of_its_socket);
         let is_ended = ENDED_BY_ANY.contains(&i64::from(nr)) || rest.is_some();
@@ -441,7 +439,9 @@ impl Shortenings {
             unfinished = Some(rest);
         } else if is_ended_by_us(&regs) {
             let seen = self.interrupted.remove(&tid);
-            unfinished = unfinished.or(seen.and_then(|seen| seen.if_of(tid)));
+            unfinished = unfinished
+                .or(seen.and_then(|seen| seen.if_of(tid)))
+                .or(self.observed.take(tid));
             // A handler that runs before the call is repeated ends it.
             regs.rax = ERESTARTNOHAND as u64;
             ptrace::set_registers(tid, &regs)?;
@@ -455,6 +455,7 @@ impl Shortenings {
     pub fn forget(&mut self, tid: i32) {
         self.running.remove(&tid);
         self.repeated.remove(&tid);
+        self.observed.take(tid);
         self.interrupted.remove(&tid);
     }
 }

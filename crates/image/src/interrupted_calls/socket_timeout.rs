@@ -67,6 +67,10 @@ impl Socket {
     /// The socket of call `nr` by thread `tid`.
     pub(crate) fn of(tid: i32, nr: u32, args: &[u64; 6]) -> Option<Socket> {
         Direction::of_sockets(nr, args).find_map(|(fd, direction)| {
+            // By its name first: closing a copy of a file may wait for its server.
+            std::fs::read_link(format!("/proc/{tid}/fd/{}", fd as i32))
+                .ok()
+                .filter(|name| name.is_relative())?;
             let file = descriptor_of(tid, fd as i32)?;
             getsockopt(&file, sockopt::SockType).ok()?;
             Some(Socket { file, direction })

@@ -28,6 +28,11 @@ impl Seen {
         Some(Seen { wait, stops })
     }
 
+    /// Whether thread `tid` has not gone to sleep again since.
+    pub(super) fn is_current(self, tid: i32) -> bool {
+        stops_of(tid) == Some(self.stops)
+    }
+
     /// The wait, if thread `tid` has stopped in it and has not slept since in another one.
     pub(crate) fn if_of(self, tid: i32) -> Option<Unfinished> {
         (stops_of(tid)? == self.stops + 1).then_some(self.wait)

@@ -10,7 +10,10 @@
 //! its first fork.
 
 use std::io;
+use std::time::Duration;
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use sys::limits::{self, KINDS, Limit, Resource, UNLIMITED};
 
 use crate::process_state::cpu_time::CpuTime;
@@ -92,6 +95,32 @@ pub fn follow_body(pid: i32, image: &Image) -> io::Result<()> {
     let Limit { soft, hard } = limits::get(pid, limits::RLIMIT_CPU)?;
     let soft = soft.max(of_body.soft).min(hard);
     limits::set(pid, limits::RLIMIT_CPU, Limit { soft, hard })
+}
+
+/// Signals a process at home whose CPU time reaches its limit only with the part `elsewhere`, which this kernel has not counted: setrlimit(2).
+///
+/// # Errors
+/// The process has ended, or belongs to another user.
+pub fn enforce_at_home(pid: i32, here: Duration, elsewhere: Duration) -> io::Result<()> {
+    let seconds = (here + elsewhere).as_secs();
+    if seconds == here.as_secs() {
+        return Ok(());
+    }
+    let Limit { soft, hard } = limits::get(pid, limits::RLIMIT_CPU)?;
+    if seconds >= hard {
+        kill(Pid::from_raw(pid), Signal::SIGKILL)?;
+    } else if seconds >= soft {
+        limits::set(
+            pid,
+            limits::RLIMIT_CPU,
+            Limit {
+                soft: soft + 1,
+                hard,
+            },
+        )?;
+        kill(Pid::from_raw(pid), Signal::SIGXCPU)?;
+    }
+    Ok(())
 }
 
 /// Raises the limits that apply at home as far as this node permits, for process `pid`, from which

@@ -85,6 +85,8 @@ pub enum Request {
     },
     /// The job needs the ssh hosts whose [logins are deferred](Logins::are_deferred).
     LogIn,
+    /// The job of this daemon is about to end: save what is to be saved, and leave its directory.
+    JobEnds,
     /// For how long has nothing come through the tunnel of an ssh host?
     Unheard {
         /// Its name.

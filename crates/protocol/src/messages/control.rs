@@ -170,6 +170,11 @@ pub enum ToHost {
         /// The message about it.
         news: FromHome,
     },
+    /// As [`Kill`](Self::Kill), for a deputy that waits at its end for [`ToHome::Flushed`].
+    KillAndFlush {
+        /// The process.
+        pid: i32,
+    },
 }
 
 /// Why home recalls a process.
@@ -403,6 +408,11 @@ pub enum ToHome {
         /// All such processes.
         pids: Vec<i32>,
     },
+    /// To [`ToHost::KillAndFlush`]: no body of this process runs, and all that it has written precedes this.
+    Flushed {
+        /// The process.
+        pid: i32,
+    },
 }
 
 impl ToHome {
@@ -432,6 +442,7 @@ impl ToHome {
             | ToHome::Undelivered { .. }
             | ToHome::Unborn { .. }
             | ToHome::Closing
+            | ToHome::Flushed { .. }
             | ToHome::OutliveInterrupts { .. } => None,
         }
     }

@@ -81,8 +81,6 @@ pub(super) struct OpenFile {
     pub(super) inode: Option<DelegationId>,
     /// `None`: an unknown descriptor may share it.
     pub(super) offset: Option<u64>,
-    /// See [`messages::OpenFile::is_offset_lent`](crate::messages::OpenFile::is_offset_lent).
-    pub(super) is_offset_lent: bool,
     /// `None`: the deputy has not opened it.
     pub(super) offset_at_home: Option<u64>,
     pub(super) credit: Option<Credit>,
@@ -399,21 +397,12 @@ impl FdTable {
 
     /// Whether the deputy has calls to make that matter even if the process ends now.
     pub(super) fn has_legacy(&self) -> bool {
-        self.deferred.is_deputy_behind() || self.has_lent_offset()
+        self.deferred.is_deputy_behind()
     }
 
-    fn has_lent_offset(&self) -> bool {
-        self.files
-            .values()
-            .any(|file| file.is_offset_lent && file.is_used)
-    }
-
-    /// Drops the table. Only its writes and lent offsets still matter.
+    /// Drops the table. Only its writes still matter.
     pub(super) fn end(mut self, shared: &mut Shared) {
         shared.dirty.remove(&self.id);
-        if self.has_lent_offset() {
-            self.log_changes(&mut shared.log);
-        }
         self.pending
             .retain(|call| matches!(call, DeputyCall::Write { .. }));
         self.log_pending(&mut shared.log);

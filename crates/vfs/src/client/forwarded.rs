@@ -267,7 +267,6 @@ impl FdTable {
             kind: granted.kind,
             inode,
             offset: granted.offset,
-            is_offset_lent: granted.is_offset_lent,
             offset_at_home: Some(granted.offset.unwrap_or(0)),
             credit,
             exclusive,

@@ -5,7 +5,7 @@ use std::hash::BuildHasher;
 use foldhash::quality::FixedState;
 use foldhash::{HashMap, HashSet};
 
-use crate::messages::{DATA_MAX, Need, Op, Want};
+use crate::messages::{DATA_MAX, Need, Op, Opened, Want};
 
 /// Bytes of writes after which the log is sent without waiting for more.
 const URGENT_BYTES: usize = 64 << 10;
@@ -84,8 +84,14 @@ impl Log {
         self.is_awaited = true;
     }
 
-    /// Logs a write, as a part of the last entry if it continues that.
-    pub(super) fn push_write(&mut self, (pid, fd): (i32, i32), offset: Option<u64>, new: &[u8]) {
+    /// Logs a write, as a part of the last entry if it continues that. Those to a pipe stay apart: its capacity depends on their sizes.
+    pub(super) fn push_write(
+        &mut self,
+        (pid, fd): (i32, i32),
+        kind: Opened,
+        offset: Option<u64>,
+        new: &[u8],
+    ) {
         self.bytes += new.len();
         match self.unsent.last_mut() {
             Some(Op::Write {
@@ -93,7 +99,8 @@ impl Log {
                 fd: last_fd,
                 offset: start,
                 data,
-            }) if (*last_pid, *last_fd) == (pid, fd)
+            }) if kind != Opened::Pipe
+                && (*last_pid, *last_fd) == (pid, fd)
                 && start.map(|start| start + data.len() as u64) == offset
                 && (data.len() + new.len()) as u64 <= DATA_MAX =>
             {

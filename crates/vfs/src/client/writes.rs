@@ -20,6 +20,8 @@ const CREDIT_MAX: u64 = 256 << 20;
 const SEEK_COST: u64 = 8 << 10;
 /// Longest write to a [`Stream`] that is deferred.
 const STREAM_WRITE_MAX: u64 = 1024;
+/// What the shortest one costs. That limits the calls which wait for a deputy.
+const STREAM_COST_MIN: u64 = 4;
 /// Forwarded writes after which credit for a pipe or a terminal is asked for.
 const STREAM_MISSES_MIN: u32 = 8;
 /// Those after which home is to search for other writers of a pipe.
@@ -151,7 +153,7 @@ impl FdTable {
         if let Some(stream) = &self.stream
             && let Some(signals) = caller.isolation.if_alone()
             && (stream.fd, stream.signals, offset) == (fd, Some(signals), None)
-            && bytes <= stream.left.min(STREAM_WRITE_MAX)
+            && bytes.max(1) <= stream.left.min(STREAM_WRITE_MAX)
             && caller.now < stream.until
         {
             return Ok(Answer::Writable);
@@ -238,20 +240,14 @@ impl Client {
             && stream.fd == fd
             && stream.left >= bytes
         {
-            (stream.left, stream.is_used) = (stream.left - bytes, true);
+            (stream.left, stream.is_used) =
+                (stream.left.saturating_sub(bytes.max(STREAM_COST_MIN)), true);
             table.deferred.add_to_deputy();
             shared.log.hurry();
-            match table.pending.last_mut() {
-                Some(DeputyCall::Write { data: last, .. })
-                    if last.len() + data.len() <= PIPE_BUF =>
-                {
-                    last.extend_from_slice(data);
-                }
-                _ => table.pending.push(DeputyCall::Write {
-                    fd,
-                    data: data.to_vec(),
-                }),
-            }
+            table.pending.push(DeputyCall::Write {
+                fd,
+                data: data.to_vec(),
+            });
             return Ok(());
         }
         let (pid, (file, description)) = (table.pid, table.use_file(fd).ok_or_else(Ask::default)?);
@@ -266,7 +262,7 @@ impl Client {
         if file.exclusive.as_mut().is_none_or(|of| of.change(caller)) {
             shared.log.hurry();
         }
-        shared.log.push_write((pid, credit.fd), at, data);
+        shared.log.push_write((pid, credit.fd), file.kind, at, data);
         if file.kind == Opened::Pipe {
             table.deferred.add_to_log();
             // Another thread may be waiting at home for the reader's answer, and sends no request that would take the log along.

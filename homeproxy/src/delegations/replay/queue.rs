@@ -1,7 +1,8 @@
 //! The calls that wait for one deputy.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::fs::File;
+use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex};
 
 use sys::thread::lock;
@@ -35,6 +36,31 @@ impl Replay {
         }
         queue.push_back((call, file));
         Ok(())
+    }
+
+    /// Takes the writes that a killed `deputy` has not made, each with its file. So many bytes of the first are `written`.
+    pub(crate) fn take_writes(
+        &self,
+        deputy: &Deputy,
+        mut written: usize,
+    ) -> Vec<(Arc<File>, Vec<u8>)> {
+        let (_making, mut files) = (lock(&self.making), HashMap::new());
+        let open = |fd| {
+            sys::pidfd::getfd(deputy.pidfd.as_fd(), fd)
+                .ok()
+                .map(|own| Arc::new(File::from(own)))
+        };
+        let write = |(call, _)| {
+            let skipped = std::mem::take(&mut written);
+            let DeputyCall::Write { fd, data } = call else {
+                return None;
+            };
+            Some((
+                files.entry(fd).or_insert_with(|| open(fd)).clone()?,
+                data.get(skipped..)?.to_vec(),
+            ))
+        };
+        lock(&self.queue).drain(..).filter_map(write).collect()
     }
 
     /// Whether a lane has the deputy make calls.

@@ -11,7 +11,7 @@ use crate::accounting::fact::Fact;
 use crate::migration::to_home::postcopy::Arrival;
 use crate::tracer::phases::{Goal, PostcopyIn};
 use crate::tracer::table::Phase;
-use crate::tracer::{Result, Tracer, home_options};
+use crate::tracer::{HOME_OPTIONS, Result, Tracer};
 
 impl Tracer {
     /// A child of a process at home lacks the same memory. It has not run yet.
@@ -83,7 +83,7 @@ impl Tracer {
 
     /// Restores the tracing options of a stopped thread, if that is due.
     pub(in crate::tracer) fn relax(&mut self, tid: i32) -> Result<()> {
-        let options = home_options(&self.job);
+        let options = HOME_OPTIONS;
         let tracee = self.tracees.get_mut(&tid);
         let is_due = tracee.is_some_and(|t| std::mem::take(&mut t.relax) && t.thread.is_none());
         match is_due {

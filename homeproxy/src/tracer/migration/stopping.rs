@@ -14,7 +14,7 @@ use crate::signals::pending::set;
 use crate::tracer::phases::{Goal, Stopping};
 use crate::tracer::table::Phase;
 use crate::tracer::tracee::PassingStop;
-use crate::tracer::{Deadline, Step, Tracer, home_options};
+use crate::tracer::{Deadline, HOME_OPTIONS, Step, Tracer};
 
 /// Longest time until all threads of a process are stopped. One that waits for its child of
 /// vfork(2) does not stop before the child executes a program.
@@ -170,7 +170,7 @@ impl Tracer {
     ) {
         for tid in threads {
             self.attempt(*tid, "resume it", |tracer| {
-                ptrace::set_options(*tid, home_options(&tracer.job))?;
+                ptrace::set_options(*tid, HOME_OPTIONS)?;
                 tracer.resume_at_home(*tid, unfinished.get(tid).copied())
             });
         }

@@ -35,7 +35,7 @@ use crate::tracer::detach;
 use crate::tracer::migration::bound::Bound;
 use crate::tracer::phases::{PostcopyIn, Purpose, Recall};
 use crate::tracer::table::Phase;
-use crate::tracer::{Event, HeldThread, Question, Result, Step, Tracer, home_options};
+use crate::tracer::{Event, HOME_OPTIONS, HeldThread, Question, Result, Step, Tracer};
 use crate::user_message;
 
 /// Longest time that a lane may hold a mailbox of a process whose image has arrived.
@@ -399,7 +399,7 @@ impl Tracer {
         if is_to_trace && self.detach_restored(pid, image) {
             return;
         }
-        let mut options = home_options(&self.job);
+        let mut options = HOME_OPTIONS;
         if lacks_memory {
             options |= options::EXITKILL;
         }

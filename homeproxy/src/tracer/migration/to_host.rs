@@ -43,7 +43,7 @@ use crate::shared_files::{Mapper, Wanted};
 use crate::signals::pending::set::{self, Waiting};
 
 use crate::migration::to_host::retained_memory::Kept;
-use crate::tracer::{Event, Tracer, home_options};
+use crate::tracer::{Event, HOME_OPTIONS, Tracer};
 
 impl Tracer {
     /// Migrates a process from home to `to`.
@@ -193,7 +193,7 @@ impl Tracer {
         );
         for tid in &tids {
             // A deputy must not outlive the home proxy.
-            let options = home_options(&self.job) | options::EXITKILL;
+            let options = HOME_OPTIONS | options::EXITKILL;
             ptrace::set_options(*tid, options).map_err(step("set the tracing options"))?;
         }
         let Stood {
