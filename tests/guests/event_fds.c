@@ -168,7 +168,8 @@ int main(void)
     eventfds();
     timerfds();
     signalfds();
-    memfds();
     pidfds();
+    /* The mapping brings it home. */
+    EXITS(CHILD(memfds()), 0);
     return ok("event_fds");
 }

@@ -116,7 +116,8 @@ static void call(uint64_t *state)
     case 42: RAW(name_to_handle_at, AT_FDCWD, pointer(state), pointer(state), pointer(state), 0); break;
     case 43: close(open(pointer(state), O_RDONLY | O_CLOEXEC | O_NONBLOCK)); break;
     case 44: RAW(prlimit64, 0, next(state) % 20, NULL, pointer(state)); break;
-    case 45: RAW(timer_create, next(state) % 20, pointer(state), pointer(state)); break;
+    // A timer of CPU time (2, 3) would bring it home.
+    case 45: RAW(timer_create, next(state) % 20 & ~2, pointer(state), pointer(state)); break;
     case 46: RAW(getsockname, file(state), pointer(state), pointer(state)); break;
     case 47: make_child(state); break;
     }

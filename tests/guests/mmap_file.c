@@ -12,6 +12,9 @@ int main(void)
         write_all(fd, page, sizeof page);
     }
     write_all(fd, "tail", 4);
+    /* While it is open for writing, only home could map it. */
+    OKAY(close(fd));
+    fd = (int)OKAY(open("file", O_RDONLY));
     size_t size = (PAGES + 1) * 4096;
 
     char *all = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_PRIVATE, fd, 0);
@@ -39,7 +42,7 @@ int main(void)
     EQUAL(all[0], 'X');
     EQUAL(all[8192], 'c');
     /* Calls take their data from and put it into such memory. */
-    EQUAL(OKAY(pwrite(fd, all + 4096, 4096, PAGES * 4096)), 4096);
+    EQUAL(OKAY(write((int)OKAY(creat("copy", 0644)), all + 4096, 4096)), 4096);
     EQUAL(OKAY(pread(fd, all + 8192, 10, 0)), 10);
     EQUAL(all[8192], 'a');
     EQUAL(all[8192 + 10], 'c');

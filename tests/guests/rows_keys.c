@@ -103,11 +103,11 @@ int main(void)
         // What a parent of another session gets only when it returns to user space.
         TRY(keyctl, KEYCTL_SESSION_TO_PARENT);
     });
-    // These bring it home.
-    TRY(keyctl, KEYCTL_DH_COMPUTE, NULL, NULL, 0, NULL);
-    TRY(keyctl, KEYCTL_PKEY_ENCRYPT, NULL, NULL, NULL, NULL);
-    TRY(keyctl, KEYCTL_PKEY_DECRYPT, NULL, NULL, NULL, NULL);
-    TRY(keyctl, KEYCTL_PKEY_SIGN, NULL, NULL, NULL, NULL);
-    TRY(keyctl, KEYCTL_PKEY_VERIFY, NULL, NULL, NULL, NULL);
+    // Each brings its process home.
+    APART(TRY(keyctl, KEYCTL_DH_COMPUTE, NULL, NULL, 0, NULL));
+    APART(TRY(keyctl, KEYCTL_PKEY_ENCRYPT, NULL, NULL, NULL, NULL));
+    APART(TRY(keyctl, KEYCTL_PKEY_DECRYPT, NULL, NULL, NULL, NULL));
+    APART(TRY(keyctl, KEYCTL_PKEY_SIGN, NULL, NULL, NULL, NULL));
+    APART(TRY(keyctl, KEYCTL_PKEY_VERIFY, NULL, NULL, NULL, NULL));
     return ok("rows_keys");
 }

@@ -25,6 +25,9 @@ int main(void)
     });
     int status;
     EQUAL(waitpid(child, &status, WUNTRACED), child);
+    char maps[32];
+    snprintf(maps, sizeof maps, "/proc/%d/maps", child);
+    CHECK(strstr(file_text(maps), "[stack]") != NULL);
     struct iovec mine = {got, sizeof got}, its = {text, sizeof text}, wild = {WILD, 16};
     struct iovec both[2] = {{got, 2}, {got + 4, 9}}, half[2] = {{text, 4}, {WILD, 4}}, no = {got, 0};
     struct iovec negative = {got, -1UL};

@@ -89,14 +89,19 @@ int main(void)
 
     count = 0;
     OKAY(sigprocmask(SIG_UNBLOCK, &set, NULL));
-    event.sigev_notify = SIGEV_THREAD_ID;
-    event._sigev_un._tid = (pid_t)syscall(SYS_gettid);
-    OKAY(timer_create(CLOCK_PROCESS_CPUTIME_ID, &event, &timer));
+    /* This timer brings its process home. */
+    pid_t child = CHILD({
+        event.sigev_notify = SIGEV_THREAD_ID;
+        event._sigev_un._tid = (pid_t)syscall(SYS_gettid);
+        OKAY(timer_create(CLOCK_PROCESS_CPUTIME_ID, &event, &timer));
+        once.it_value = (struct timespec){0, 1000000};
+        OKAY(timer_settime(timer, 0, &once, NULL));
+        while (count == 0)
+            ;
+        OKAY(timer_delete(timer));
+    });
+    EXITS(child, 0);
     once.it_value = (struct timespec){0, 1000000};
-    OKAY(timer_settime(timer, 0, &once, NULL));
-    while (count == 0)
-        ;
-    OKAY(timer_delete(timer));
 
     event = (struct sigevent){.sigev_notify = SIGEV_THREAD, .sigev_notify_function = by_thread};
     event.sigev_value.sival_int = 5;

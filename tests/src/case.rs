@@ -65,11 +65,21 @@ pub struct Case {
     pub(crate) around: Option<String>,
     pub(crate) options: Vec<OsString>,
     pub(crate) on_terminal: bool,
-    pub(crate) must_move: bool,
+    pub(crate) at_home: AtHome,
     pub(crate) time_limit: Duration,
     pub(crate) ignored_files: Vec<&'static str>,
     pub(crate) status: Status,
     pub(crate) stdout: Vec<String>,
+}
+
+/// Which processes may be at home in a way that claims to run elsewhere.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum AtHome {
+    ReturningChildren,
+    /// Those that have been on a host.
+    Returning,
+    Some,
+    All,
 }
 
 impl Case {
@@ -83,7 +93,7 @@ impl Case {
             around: None,
             options: Vec::new(),
             on_terminal: false,
-            must_move: true,
+            at_home: AtHome::Returning,
             time_limit: crate::PATIENCE,
             ignored_files: Vec::new(),
             status: Status::Exited(0),
@@ -166,10 +176,26 @@ impl Case {
         self
     }
 
-    /// All moves may be refused: the test is about that.
+    /// Its processes need neither leave home nor move, for this reason.
     #[must_use]
-    pub fn may_stay(mut self) -> Self {
-        self.must_move = false;
+    pub fn may_stay(mut self, _reason: &str) -> Self {
+        self.at_home = AtHome::All;
+        self
+    }
+
+    /// Some of its processes may run at home, for this reason.
+    #[must_use]
+    pub fn needs_home(mut self, _reason: &str) -> Self {
+        self.at_home = self.at_home.max(AtHome::Some);
+        self
+    }
+
+    /// The command must not come home, unless the case has a reason: its remaining checks would prove nothing.
+    #[must_use]
+    pub fn stays_away(mut self) -> Self {
+        if self.at_home == AtHome::Returning {
+            self.at_home = AtHome::ReturningChildren;
+        }
         self
     }
 

@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use crate::moves::Moves;
+use crate::case::AtHome;
+use crate::way::Claim;
 use crate::{Case, Outcome, Running, Way};
 
+/// Most runs in a way that depends on a timer, until one has met a move or has outlived a host.
+const ATTEMPTS_MAX: usize = 12;
 /// How many bytes of an output are shown.
 const SHOWN_BYTES: usize = 4000;
 
@@ -25,33 +28,62 @@ pub fn check(way: Way, case: &Case) {
 /// # Errors
 /// The runs differ.
 pub(crate) fn compare(way: Way, case: &Case) -> Result<(), String> {
-    let must_move = case.must_move && matches!(way, Way::Stepped | Way::SteppedAhead);
-    let moves = must_move.then(Moves::new);
     // First what may fail for want of `mosexec`.
-    let line = case.command_line(way, moves.as_ref().map(Moves::option));
+    let line = case.command_line(way, None);
     let native = Running::start(case, Way::Native).finish();
-    let mut problems = unexpected(case, &native);
+    let problems = unexpected(case, &native);
     if !problems.is_empty() {
         return Err(format!("natively, {}", report(&line, &problems, &native)));
     }
     if way == Way::Native {
         return Ok(());
     }
-    let outcome = Running::start_line(case, way, &line).finish();
-    let said = String::from_utf8_lossy(&outcome.stderr);
-    if way == Way::Dying && said.contains("since it was exposed") {
-        // What the other processes make of such an end is up to them.
-        println!("EXPOSED: {said}");
-        return Ok(());
+    let has_timer = way.claim() == Claim::LosesHost || line.iter().any(|word| word == "--shuffle");
+    let (mut haste, mut attempts) = (1, if has_timer { ATTEMPTS_MAX } else { 1 });
+    loop {
+        attempts -= 1;
+        let running = Running::start_hasty(case, way, haste);
+        let (line, outcome) = (running.line.clone(), running.finish());
+        let fail =
+            |problems: &[String]| Err(format!("{way:?}, {}", report(&line, problems, &outcome)));
+        let is_exposed = way == Way::Dying
+            && String::from_utf8_lossy(&outcome.stderr).contains("since it was exposed");
+        // What the other processes make of the end of an exposed one is up to them.
+        let unproved = if is_exposed {
+            Some("an exposed process has ended with its host".to_owned())
+        } else {
+            let problems = differences(&native, &outcome);
+            if !problems.is_empty() {
+                return fail(&problems);
+            }
+            haste *= 2;
+            unproved(way.claim(), case.at_home, &outcome)
+        };
+        match unproved.filter(|_| case.at_home != AtHome::All) {
+            None => return Ok(()),
+            Some(why) if attempts == 0 => return fail(&[why]),
+            Some(why) => println!("again, because {why}"),
+        }
     }
-    problems = differences(&native, &outcome);
-    if moves.is_some_and(|moves| moves.to_hosts() == 0) {
-        problems.push("no process has moved to a host".to_owned());
-    }
-    if !problems.is_empty() {
-        return Err(format!("{way:?}, {}", report(&line, &problems, &outcome)));
-    }
-    Ok(())
+}
+
+/// Returns why a run does not show what its way claims.
+fn unproved(claim: Claim, at_home: AtHome, outcome: &Outcome) -> Option<String> {
+    let moves = &outcome.moves;
+    Some(match claim {
+        Claim::Leaves if at_home < AtHome::Returning && moves.command_at_home.is_some() => {
+            format!("the command has come home: {:?}", moves.command_at_home)
+        }
+        Claim::Leaves if at_home < AtHome::Some && !moves.refused.is_empty() => {
+            format!("programs have stayed at home: {:?}", moves.refused)
+        }
+        Claim::Leaves if !moves.has_called => "no process has made a call on a host".to_owned(),
+        Claim::Moves if !moves.has_moved => "no process has moved to a host".to_owned(),
+        Claim::LosesHost if !outcome.has_lost_host => {
+            "no host was lost while it had guests".to_owned()
+        }
+        _ => return None,
+    })
 }
 
 /// Differences between a native run and the case's expectation.

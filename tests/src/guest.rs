@@ -6,13 +6,46 @@ use std::process::Command;
 
 use crate::Case;
 
+/// Guests that make a part of their checks at home, with the reason.
+const NEED_HOME: &[(&str, &str)] = &[
+    ("debugger leak_check tracing", "they trace"),
+    ("fork_refused", "its host refuses to fork it"),
+    (
+        "memory_lock_limits memory_locked",
+        "mlockall exceeds the host's limit",
+    ),
+    (
+        "mmap_changes mmap_file",
+        "they write files that they have mapped",
+    ),
+    (
+        "namespaces personalities sealed signal_refused",
+        "they are about calls that work only there",
+    ),
+    (
+        "rows_other_memory",
+        "it names a process that its host does not have",
+    ),
+    (
+        "shared_come_and_go",
+        "processes at home join its shared memory",
+    ),
+];
+
 /// The case of the guest program `guests/NAME.c`: it prints `OK NAME` and exits with 0.
 ///
 /// # Panics
 /// If it cannot be built; with the compiler's message.
 #[must_use]
 pub fn guest(name: &str) -> Case {
-    Case::new([guest_program(name)]).says(&format!("OK {name}\n"))
+    let case = Case::new([guest_program(name)]).says(&format!("OK {name}\n"));
+    match NEED_HOME
+        .iter()
+        .find(|(names, _)| names.split(' ').any(|own| own == name))
+    {
+        Some((_, reason)) => case.needs_home(reason),
+        None => case,
+    }
 }
 
 /// The guest program `guests/NAME.c`, for who runs it in a way of its own.

@@ -13,19 +13,22 @@ pub(crate) struct PowerCuts {
     /// Longest time between two attempts.
     interval_max_us: u64,
     random: Random,
+    pub(crate) has_struck: bool,
 }
 
 impl PowerCuts {
     /// The moments differ with the seed; which work they meet depends on the machine's speed in any case.
-    pub(crate) fn of(way: Way) -> Option<PowerCuts> {
+    pub(crate) fn of(way: Way, haste: u64) -> Option<PowerCuts> {
         let interval_max_us = match way {
             Way::Dying => 400_000,
             Way::DyingOften => 80_000,
             _ => return None,
-        };
+        } / haste
+            + 1;
         let mut cuts = PowerCuts {
             next: Instant::now(),
             interval_max_us,
+            has_struck: false,
             random: Random::new(crate::random::next_seed()),
         };
         cuts.plan();
@@ -48,7 +51,7 @@ impl PowerCuts {
         let mut grandparents = all.iter().filter_map(parent).filter_map(parent);
         if let Some(runtime) = grandparents.find(|process| process.is("homenode-runtime")) {
             // ESRCH: its job has ended.
-            let _ = kill(Pid::from_raw(runtime.pid), Signal::SIGKILL);
+            self.has_struck |= kill(Pid::from_raw(runtime.pid), Signal::SIGKILL).is_ok();
         }
         self.plan();
     }

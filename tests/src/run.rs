@@ -14,8 +14,11 @@ use std::time::{Duration, Instant};
 use nix::pty::openpty;
 use nix::sys::prctl::set_child_subreaper;
 
+use crate::case::AtHome;
+use crate::moves::{Moves, Statistics};
 use crate::power_cuts::PowerCuts;
 use crate::processes::{self, Process};
+use crate::way::Claim;
 use crate::{Case, CleanEnvironment, Status, Way, mosexec, tree};
 
 /// How long what a run has started may take to vanish after it.
@@ -57,6 +60,8 @@ pub struct Outcome {
     pub files: BTreeMap<String, String>,
     /// Failures outside the program: a time limit, processes or mounts left behind.
     pub problems: Vec<String>,
+    pub(crate) moves: Moves,
+    pub(crate) has_lost_host: bool,
 }
 
 /// Bytes that a thread collects until the other end closes.
@@ -121,6 +126,9 @@ pub struct Running {
     grace: Duration,
     ignored_files: Vec<&'static str>,
     power_cuts: Option<PowerCuts>,
+    /// `None`: it need not leave home.
+    statistics: Option<Statistics>,
+    pub(crate) line: Vec<std::ffi::OsString>,
     _turn: MutexGuard<'static, ()>,
 }
 
@@ -131,11 +139,21 @@ impl Running {
     /// If it cannot be started.
     #[must_use]
     pub fn start(case: &Case, way: Way) -> Running {
-        Running::start_line(case, way, &case.command_line(way, None))
+        Running::start_hasty(case, way, 1)
     }
 
-    /// As [`Running::start`], with the whole command `line`.
-    pub(crate) fn start_line(case: &Case, way: Way, line: &[std::ffi::OsString]) -> Running {
+    /// As [`Running::start`], with moves by a timer and power cuts `haste` times as often.
+    pub(crate) fn start_hasty(case: &Case, way: Way, haste: u64) -> Running {
+        let statistics =
+            (way.claim() != Claim::Nothing && case.at_home != AtHome::All).then(Statistics::new);
+        let mut line = case.command_line(way, statistics.as_ref().map(Statistics::option));
+        if let Some(at) = line.iter().position(|word| word == "--shuffle") {
+            let interval: u64 = line[at + 1]
+                .to_string_lossy()
+                .parse()
+                .expect("milliseconds");
+            line[at + 1] = interval.div_ceil(haste).to_string().into();
+        }
         let turn = turn();
         set_child_subreaper(true).expect("a subreaper: Linux 3.4 or newer");
         let directory = make_directory();
@@ -201,7 +219,9 @@ impl Running {
             terminal = None;
         }
         Running {
-            power_cuts: PowerCuts::of(way),
+            power_cuts: PowerCuts::of(way, haste),
+            statistics,
+            line: line.clone(),
             child,
             status: None,
             directory,
@@ -302,7 +322,7 @@ impl Running {
     /// Waits for its end and for everything it has started, and sees what is left.
     ///
     /// # Panics
-    /// If its status cannot be had.
+    /// If its status cannot be had, or if it was to run elsewhere and no process has left home.
     #[must_use]
     pub fn finish(mut self) -> Outcome {
         let mut problems = Vec::new();
@@ -325,7 +345,16 @@ impl Running {
             self.status = self.child.wait().ok().map(Status::from);
         }
         self.see_what_is_left(&mut problems);
+        let is_not_found = matches!(self.status, Some(Status::Exited(126 | 127)));
+        let moves = self.statistics.as_ref().and_then(Statistics::moves);
+        assert!(
+            is_not_found || moves.as_ref().is_none_or(|moves| moves.has_left),
+            "no process has left home: {moves:?}\n{}",
+            self.captured()
+        );
         Outcome {
+            moves: moves.unwrap_or_default(),
+            has_lost_host: self.power_cuts.as_ref().is_some_and(|cuts| cuts.has_struck),
             status: self.status.expect("the status of one's own child"),
             stdout: self.stdout.bytes(),
             stderr: self.stderr.bytes(),

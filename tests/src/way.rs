@@ -44,7 +44,36 @@ pub enum Way {
     DyingOften,
 }
 
+/// What the name of a way promises, and the harness asserts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Claim {
+    Nothing,
+    /// Each program runs on a host.
+    Leaves,
+    /// A running process moves to a host.
+    Moves,
+    /// A host is killed while it has guests.
+    LosesHost,
+}
+
 impl Way {
+    pub(crate) fn claim(self) -> Claim {
+        match self {
+            Way::Native | Way::AtHome => Claim::Nothing,
+            Way::Elsewhere | Way::Unhurried | Way::Plain | Way::AmongThree | Way::AmongMany => {
+                Claim::Leaves
+            }
+            Way::Stepped
+            | Way::SteppedAhead
+            | Way::Shuffled
+            | Way::Preceded
+            | Way::Stirred
+            | Way::EverySecond
+            | Way::Wandering => Claim::Moves,
+            Way::Dying | Way::DyingOften => Claim::LosesHost,
+        }
+    }
+
     /// Arguments before `--` and the command; nothing for [`Way::Native`].
     fn options(self) -> Option<&'static [&'static str]> {
         match self {
@@ -179,7 +208,7 @@ pub fn can_confine() -> bool {
         .expect("mosexec");
     let lacks = String::from_utf8_lossy(&tried.stderr).contains("cannot enforce it");
     if lacks {
-        eprintln!("NOT RUN: this kernel lacks the Landlock of Linux 6.12");
+        eprintln!("NOT RUN: --confine needs the Landlock of Linux 6.12");
     }
     !lacks
 }

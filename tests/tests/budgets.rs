@@ -131,14 +131,18 @@ fn redirected_input_is_read_ahead() {
     let cluster = Cluster::of(2, "");
     in_work(&cluster, "head -c 8M /dev/urandom > input");
     let reads = "mosexec --report --on n2 --lock dd bs=4k count=1500 of=head status=none 2> report";
-    for script in [
-        format!("bash -c '{reads} < input; tail -c +6144001 input > tail'"),
-        format!("sh -c '{{ {reads}; cat > tail; }} < input'"),
+    for (script, budget) in [
+        (
+            format!("bash -c '{reads} < input; tail -c +6144001 input > tail'"),
+            100,
+        ),
+        // The shell shares the offset, so each read is made at home.
+        (format!("sh -c '{{ {reads}; cat > tail; }} < input'"), 1600),
     ] {
         let counted =
             format!("{script}; cat head tail | cmp - input; sed -n 's/.*round trips: //p' report");
         let round_trips: u64 = in_work(&cluster, &counted).trim().parse().expect("a count");
-        assert!(round_trips < 100, "{round_trips} for {script}");
+        assert!(round_trips < budget, "{round_trips} for {script}");
     }
     let shared = format!(
         "sh -c '{{ {reads} <&3 & cat > tail; wait; }} < input 3<&0'; cat head tail | wc -c"

@@ -17,7 +17,7 @@ fn leaves_home_from(mounts: &str) {
                 print('over', flush=True)";
     let around = format!(
         "exec unshare --mount bash -c '\n\
-             mount -t tmpfs none /mnt && {mounts} || exit 99\n\
+             mount -t tmpfs --mkdir none /tmp/mnt && {mounts} || exit 99\n\
              exec \"$@\"' bash \"$@\""
     );
     let case = Case::script("python3", work).around(&around);
@@ -36,8 +36,8 @@ fn leaves_home_from(mounts: &str) {
 #[test]
 fn overlayfs() {
     leaves_home_from(
-        "mkdir /mnt/upper /mnt/work &&\n\
-         mount -t overlay none -o lowerdir=/usr,upperdir=/mnt/upper,workdir=/mnt/work /usr &&\n\
+        "mkdir /tmp/mnt/upper /tmp/mnt/work &&\n\
+         mount -t overlay none -o lowerdir=/usr,upperdir=/tmp/mnt/upper,workdir=/tmp/mnt/work /usr &&\n\
          touch /usr/bin/python3.11",
     );
 }
@@ -45,7 +45,7 @@ fn overlayfs() {
 #[test]
 fn overlayfs_of_several_layers() {
     leaves_home_from(
-        "mkdir -p /mnt/layer/share && mount -t overlay none -o lowerdir=/mnt/layer:/usr /usr",
+        "mkdir -p /tmp/mnt/layer/share && mount -t overlay none -o lowerdir=/tmp/mnt/layer:/usr /usr",
     );
 }
 
@@ -56,8 +56,8 @@ fn btrfs() {
         return;
     }
     leaves_home_from(
-        "truncate -s 300M /mnt/disk && mkfs.btrfs -q /mnt/disk && mkdir /mnt/b &&\n\
-         mount -o loop /mnt/disk /mnt/b && btrfs -q subvolume create /mnt/b/bin &&\n\
-         cp -a /usr/bin/python3* /mnt/b/bin && mount --bind /mnt/b/bin /usr/local/bin",
+        "truncate -s 300M /tmp/mnt/disk && mkfs.btrfs -q /tmp/mnt/disk && mkdir /tmp/mnt/b &&\n\
+         mount -o loop /tmp/mnt/disk /tmp/mnt/b && btrfs -q subvolume create /tmp/mnt/b/bin &&\n\
+         cp -a /usr/bin/python3* /tmp/mnt/b/bin && mount --bind /tmp/mnt/b/bin /usr/local/bin",
     );
 }

@@ -4,74 +4,45 @@
 
 use homenode_tests::{Way, check, guest, guest_names};
 
-/// One test function per program and way; `needs_home` programs use what no call can forward, so
-/// that they go home; `sees_moves` programs can tell a move from none; `seen_traced` ones see at home that they are
-/// traced; `gap` ones use what docs/differences.md names.
+/// Guests that cannot show what a way claims, each with the reason.
+const STAYING: &[(&str, Way, &str)] = &[];
+
+fn run(way: Way, name: &str) {
+    let mut case = guest(name).stays_away();
+    if let Some((.., reason)) = STAYING.iter().find(|row| (row.0, row.1) == (name, way)) {
+        case = case.may_stay(reason);
+    }
+    if way == Way::Dying {
+        case = case.env("HOSTS_DIE", "1");
+    }
+    check(way, &case);
+}
+
+/// A module with a test of each program in one way. Those behind the semicolon meet a difference that docs/differences.md names.
+macro_rules! in_way {
+    ($module:ident, $way:ident: $($name:ident)*; $($differs:ident)*) => {
+        mod $module {
+            $(#[test] fn $name() { super::run(super::Way::$way, stringify!($name)) })*
+            $(#[test] #[ignore = "a known difference"] fn $differs() { super::run(super::Way::$way, stringify!($differs)) })*
+        }
+    };
+}
+
+/// `needs_home` programs use what no call can forward, so that they go home; `sees_moves` programs can tell a move from none;
+/// `seen_traced` ones see at home that they are traced.
 macro_rules! guests {
     (
         anywhere: $($name:ident)*;
         needs_home: $($bound:ident)*;
         sees_moves: $($seeing:ident)*;
-        gap: $($gap:ident)*;
         seen_traced: $($traced:ident)*;
     ) => {
-        mod native {
-            $(#[test] fn $name() { super::check(super::Way::Native, &super::guest(stringify!($name))) })*
-            $(#[test] fn $bound() { super::check(super::Way::Native, &super::guest(stringify!($bound))) })*
-            $(#[test] fn $seeing() { super::check(super::Way::Native, &super::guest(stringify!($seeing))) })*
-            $(#[test] fn $gap() { super::check(super::Way::Native, &super::guest(stringify!($gap))) })*
-            $(#[test] fn $traced() { super::check(super::Way::Native, &super::guest(stringify!($traced))) })*
-        }
-        mod home {
-            $(#[test] fn $name() { super::check(super::Way::AtHome, &super::guest(stringify!($name))) })*
-            $(#[test] fn $bound() { super::check(super::Way::AtHome, &super::guest(stringify!($bound))) })*
-            $(#[test] fn $seeing() { super::check(super::Way::AtHome, &super::guest(stringify!($seeing))) })*
-            $(#[test] fn $gap() { super::check(super::Way::AtHome, &super::guest(stringify!($gap))) })*
-            $(
-                #[test]
-                #[ignore = "at home its children's states show that they are traced"]
-                fn $traced() { super::check(super::Way::AtHome, &super::guest(stringify!($traced))) }
-            )*
-        }
-        mod elsewhere {
-            $(#[test] fn $name() { super::check(super::Way::Elsewhere, &super::guest(stringify!($name))) })*
-            $(#[test] fn $bound() { super::check(super::Way::Elsewhere, &super::guest(stringify!($bound))) })*
-            $(#[test] fn $seeing() { super::check(super::Way::Elsewhere, &super::guest(stringify!($seeing))) })*
-            $(
-                #[test]
-                #[ignore = "a gap that docs/differences.md names"]
-                fn $gap() { super::check(super::Way::Elsewhere, &super::guest(stringify!($gap))) }
-            )*
-        }
-        mod stepped {
-            $(#[test] fn $name() { super::check(super::Way::Stepped, &super::guest(stringify!($name))) })*
-            $(#[test] fn $bound() { super::check(super::Way::Stepped, &super::guest(stringify!($bound))) })*
-        }
-        mod shuffled {
-            $(#[test] fn $name() { super::check(super::Way::Shuffled, &super::guest(stringify!($name))) })*
-            $(#[test] fn $bound() { super::check(super::Way::Shuffled, &super::guest(stringify!($bound))) })*
-            $(
-                #[test]
-                #[ignore = "what a move still shows is in docs/differences.md"]
-                fn $seeing() { super::check(super::Way::Shuffled, &super::guest(stringify!($seeing))) }
-            )*
-        }
-        // From host to host, too.
-        mod campaign_wandering {
-            $(#[test] fn $name() { super::check(super::Way::Wandering, &super::guest(stringify!($name))) })*
-            $(#[test] fn $bound() { super::check(super::Way::Wandering, &super::guest(stringify!($bound))) })*
-        }
-        mod campaign_dying {
-            $(#[test] fn $name() { super::check(super::Way::Dying, &super::guest(stringify!($name)).env("HOSTS_DIE", "1")) })*
-        }
-        // Elsewhere as all others.
-        mod elsewhere_traced {
-            $(#[test] fn $traced() { super::check(super::Way::Elsewhere, &super::guest(stringify!($traced))) })*
-        }
-        const LISTED: &[&str] = &[
-            $(stringify!($name),)* $(stringify!($bound),)* $(stringify!($seeing),)* $(stringify!($gap),)*
-            $(stringify!($traced),)*
-        ];
+        in_way!(home, AtHome: $($name)* $($bound)* $($seeing)*; $($traced)*);
+        in_way!(elsewhere, Elsewhere: $($name)* $($bound)* $($seeing)* $($traced)*;);
+        in_way!(stepped, Stepped: $($name)* $($bound)*;);
+        in_way!(shuffled, Wandering: $($name)* $($bound)*; $($seeing)*);
+        in_way!(campaign_dying, Dying: $($name)*;);
+        const LISTED: &[&str] = &[$(stringify!($name),)* $(stringify!($bound),)* $(stringify!($seeing),)* $(stringify!($traced),)*];
     };
 }
 
@@ -92,12 +63,10 @@ guests! {
         threads_cancel threads_end threads_fork threads_fork_many threads_ids threads_io threads_sync timer_overrun tracing tty vfork_exec
         files_cached files_threads paths_change paths_threads pipe_busy write_bursts write_large_signal write_terminal write_vectors;
     needs_home:
-        namespaces personalities rows_at_home rows_ioctl_home rows_network_home sealed shared_group shared_memory mmap_changes
+        namespaces personalities rows_at_home rows_first rows_ioctl_home rows_network_home sealed shared_group shared_memory mmap_changes
         vfork_waits;
     sees_moves:
         ahead_written clocks other_memory_rights poll_select rows_other_memory signal_timers;
-    gap:
-        ;
     seen_traced:
         proc_live waitid_info;
 }
@@ -209,7 +178,12 @@ mod outgrown {
         for what in ["processes", "threads"] {
             // Root may raise a hard limit, unless it lacks that capability.
             let limited = r#"ulimit -n 300; [ $UID != 0 ] || set -- setpriv --bounding-set -sys_resource "$@"; "$@""#;
-            check(Way::Elsewhere, &many(what, 120).around(limited));
+            check(
+                Way::Elsewhere,
+                &many(what, 120)
+                    .around(limited)
+                    .needs_home("its host has no room for all"),
+            );
         }
     }
 

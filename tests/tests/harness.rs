@@ -169,3 +169,21 @@ fn a_stepped_run_without_a_move_fails() {
         &Case::script("sh", "/bin/true; :").around(script),
     );
 }
+
+#[test]
+#[should_panic(expected = "no process has left home")]
+fn a_run_elsewhere_fails_if_all_has_stayed_at_home() {
+    check(
+        Way::Elsewhere,
+        &Case::new(["true"]).around(r#"exec setarch -R "$@""#),
+    );
+}
+
+#[test]
+#[should_panic(expected = "programs have stayed at home")]
+fn so_it_does_if_one_program_has() {
+    check(
+        Way::Elsewhere,
+        &Case::script("sh", "setarch -R sh -c '/bin/true; :'"),
+    );
+}

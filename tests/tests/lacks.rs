@@ -135,8 +135,8 @@ fn a_setuid_program_is_told_why_it_has_no_privileges() {
     if !nix::unistd::geteuid().is_root() {
         return eprintln!("NOT RUN: it needs root");
     }
-    let script = r#"mount -t tmpfs none /mnt; cp /usr/bin/id /mnt/sudo; chmod 4755 /mnt/sudo
-        for name in mosexec homenode-homeproxy homenode-runtime; do cp "$(command -v $name)" /mnt; done; cd /mnt
+    let script = r#"mount -t tmpfs --mkdir none /tmp/mnt; cp /usr/bin/id /tmp/mnt/sudo; chmod 4755 /tmp/mnt/sudo
+        for name in mosexec homenode-homeproxy homenode-runtime; do cp "$(command -v $name)" /tmp/mnt; done; cd /tmp/mnt
         job() { setpriv --reuid 65534 --regid 65534 --clear-groups $1 ./mosexec --embedded 2 $2 ./sudo -u 2>&1; }
         job; job '' --on=2; job '' -q; job --no-new-privs; ./mosexec --embedded 2 ./sudo -u 2>&1"#;
     let said = Cluster::empty().prepare("").script(script).ok();

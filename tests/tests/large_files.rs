@@ -42,7 +42,15 @@ fn without_fuse_it_comes_home_and_says_why() {
 fn a_large_file_reads_the_same_on_every_node(suite: InSuite) {
     for faults in ["local-file", "local-file,fuse"] {
         for way in [Way::Elsewhere, Way::Shuffled, Way::Wandering].map(suite) {
-            check(way, &guest("mmap_large").env("HOMENODE_FAULT", faults));
+            let case = guest("mmap_large").env("HOMENODE_FAULT", faults);
+            check(
+                way,
+                &if faults.ends_with("fuse") {
+                    case.needs_home("its host lacks FUSE")
+                } else {
+                    case
+                },
+            );
         }
     }
 }

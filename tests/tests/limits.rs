@@ -1,22 +1,42 @@
 //! Runs within resource limits, and with descriptors closed or used up: as natively, whether the
 //! command can then run on another node or not.
 
-use homenode_tests::{Case, Status, Way, check};
+use homenode_tests::{Case, Running, Status, Way, check};
 
 /// A little of everything, and the limits themselves.
 const WORK: &str = "ls / | wc -l; (exit 5); echo $?; ulimit -a; cat /dev/null; echo done";
 
-/// Runs the work within limits set by `ulimit` with these options.
-fn within(limit: &str) {
-    let case = Case::script("sh", WORK)
+/// The work within limits set by `ulimit` with these options.
+fn limited(limit: &str) -> Case {
+    Case::script("sh", WORK)
         .says("done\n")
-        .around(&format!("ulimit {limit}; \"$@\""));
-    check(Way::Elsewhere, &case);
+        .around(&format!("ulimit {limit}; \"$@\""))
+}
+
+fn within(limit: &str) {
+    check(Way::Elsewhere, &limited(limit));
+}
+
+fn at_home_within(limit: &str) {
+    check(
+        Way::Elsewhere,
+        &limited(limit).may_stay("guests need a higher hard limit"),
+    );
+}
+
+#[test]
+fn statistics_that_exceed_the_size_of_files_do_not_end_the_job() {
+    let outcome = Running::start(&limited("-f 1").option("--stats=stats"), Way::AtHome).finish();
+    assert_eq!(outcome.status, Status::Exited(0));
+    assert!(
+        !String::from_utf8_lossy(&outcome.stderr).contains("killed"),
+        "{outcome:?}"
+    );
 }
 
 #[test]
 fn few_descriptors() {
-    within("-n 16");
+    at_home_within("-n 16");
 }
 
 #[test]
@@ -26,7 +46,7 @@ fn few_descriptors_until_raised() {
 
 #[test]
 fn small_files() {
-    within("-f 1");
+    at_home_within("-f 1");
 }
 
 #[test]
@@ -36,12 +56,12 @@ fn small_files_until_raised() {
 
 #[test]
 fn little_address_space() {
-    within("-v 500000");
+    at_home_within("-v 500000");
 }
 
 #[test]
 fn few_processes() {
-    within("-u 100");
+    at_home_within("-u 100");
 }
 
 #[test]
@@ -51,7 +71,7 @@ fn small_stack() {
 
 #[test]
 fn little_time() {
-    within("-t 5");
+    at_home_within("-t 5");
 }
 
 #[test]

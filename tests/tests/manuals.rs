@@ -61,6 +61,7 @@ fn a_purge_removes_the_caches_of_jobs_and_nothing_else() {
         return eprintln!("NOT RUN: it needs root");
     }
     let script = r#"set -e; cp "$root/packaging/debian/postrm" .
+        for name in mosexec homenode-homeproxy homenode-runtime; do cp "$(command -v $name)" .; done; PATH=$PWD:$PATH
         for directory in /var/tmp /var/lib /etc /run; do mount -t tmpfs none $directory; done
         HOMENODE_CACHE=/var/tmp/homenode-0 mosexec --embedded 2 -j /usr/bin/python3 -c pass; test -e /var/tmp/homenode-0/jobs
         cd /var/tmp; mkdir -p homenode-2027 kept homenode-7/ssh; touch kept/file; ln -s kept homenode-8; ln -s ../kept homenode-7/link

@@ -214,25 +214,25 @@ fn a_host_that_does_not_answer_is_not_waited_for() {
 
 #[test]
 fn a_stranger_sees_nothing() {
+    if !nix::unistd::geteuid().is_root() {
+        return eprintln!("NOT RUN: another user needs root");
+    }
     let case = Case::script("sh", SCRIPT);
     let running = Running::start(&case, Way::Elsewhere);
     running.await_output("ready");
     let pid = running.pid();
-    // Only root can become another user.
-    if nix::unistd::geteuid().is_root() {
-        let script = format!(
-            "dir=$(mktemp -d -p /tmp) && chmod 755 $dir && cp {} $dir && \
+    let script = format!(
+        "dir=$(mktemp -d -p /tmp) && chmod 755 $dir && cp '{}' $dir && \
              as() {{ setpriv --reuid 65534 --regid 65534 --clear-groups \"$@\"; }}; \
              as $dir/mosps -o pid | grep -cw {pid}; as $dir/mosps --why {pid} 2>&1; echo $?; rm -r $dir",
-            mosexec().with_file_name("mosps").display()
-        );
-        let said = Command::new("sh").args(["-c", &script]).output();
-        let said = stdout(&said.expect("a shell"));
-        assert_eq!(
-            said,
-            "0\nmosps: user 65534 may not see processes of user 0\n1\n"
-        );
-    }
+        mosexec().with_file_name("mosps").display()
+    );
+    let said = Command::new("sh").args(["-c", &script]).output();
+    let said = stdout(&said.expect("a shell"));
+    assert_eq!(
+        said,
+        "0\nmosps: user 65534 may not see processes of user 0\n1\n"
+    );
     end(running, pid);
 }
 

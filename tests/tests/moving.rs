@@ -203,6 +203,9 @@ fn a_process_that_has_mapped_a_file_without_a_name_stays_at_home() {
 
 #[test]
 fn another_user_may_not() {
+    if !nix::unistd::geteuid().is_root() {
+        return eprintln!("NOT RUN: another user needs root");
+    }
     let running = Running::start(
         &Case::script("sh", "echo ready; exec sleep 300"),
         Way::Elsewhere,
@@ -210,23 +213,20 @@ fn another_user_may_not() {
     running.await_output("ready");
     let pid = running.pid().to_string();
     let strangers = format!(
-        "dir=$(mktemp -d -p /tmp) && chmod 755 $dir && cp {} $dir && \
+        "dir=$(mktemp -d -p /tmp) && chmod 755 $dir && cp '{}' $dir && \
          setpriv --reuid 65534 --regid 65534 --clear-groups $dir/migrate {pid} home 2>&1; \
          echo $?; rm -r $dir",
         mosexec().with_file_name("migrate").display()
     );
-    // Only root can become another user.
-    if nix::unistd::geteuid().is_root() {
-        let said = Command::new("sh")
-            .args(["-c", &strangers])
-            .output()
-            .expect("a shell");
-        let said = String::from_utf8_lossy(&said.stdout).into_owned();
-        assert_eq!(
-            said,
-            "migrate: user 65534 may not move processes of user 0\n1\n"
-        );
-    }
+    let said = Command::new("sh")
+        .args(["-c", &strangers])
+        .output()
+        .expect("a shell");
+    let said = String::from_utf8_lossy(&said.stdout).into_owned();
+    assert_eq!(
+        said,
+        "migrate: user 65534 may not move processes of user 0\n1\n"
+    );
     nix::sys::signal::kill(
         nix::unistd::Pid::from_raw(running.pid()),
         nix::sys::signal::Signal::SIGTERM,
@@ -240,7 +240,12 @@ fn fault(point: &str, way: Way) {
     let script = "i=0; while [ $i -lt 20 ]; do echo $i | cat; i=$((i + 1)); done";
     let group = guest("shared_group").env("STAYS", "1");
     for case in [guest("moving_target"), Case::script("sh", script), group] {
-        check(way, &case.env("HOMENODE_FAULT", point).may_stay());
+        check(
+            way,
+            &case
+                .env("HOMENODE_FAULT", point)
+                .may_stay("its moves are made to fail"),
+        );
     }
 }
 
@@ -591,7 +596,9 @@ os.execl(sys.executable, 'python3', '-c', 'import os, signal\\nwhile info := sig
     for fault in ["rebuild", "clocks"] {
         check(
             Way::Elsewhere,
-            &Case::script("python3", script).env("HOMENODE_FAULT", fault),
+            &Case::script("python3", script)
+                .env("HOMENODE_FAULT", fault)
+                .may_stay("no body can be made"),
         );
     }
 }
@@ -669,4 +676,23 @@ queued = iter(lambda: signal.sigtimedwait([signal.SIGRTMIN], 0), None)
 print(open("out").read(), len(list(queued)), memory.count(7))"#;
     let job = format!("HOMENODE_FAULT=restore mosexec --on n2 python3 -c '{guest}'");
     assert_eq!(cluster.node(1).script(&job).ok(), "1\n1\n!\nabab 1 40000\n");
+}
+
+/// At home it only sleeps, so that kernel alone would never end it.
+#[test]
+fn the_limit_of_cpu_time_counts_what_was_used_on_a_host() {
+    let migrate = mosexec().with_file_name("migrate");
+    for (limit, signal) in [("1:9", 24), ("1:1", 9)] {
+        let program = format!(
+            "do {{ $x++ for 1..1e5 }} until (times)[0] > 1.1; system $ARGV[0], $$, 'home'; system 'prlimit', '-p', $$, '--core=0', '--cpu={limit}'; sleep 1 for 1..60"
+        );
+        let case = Case::new(["perl", "-e", &program]).argument(&migrate);
+        assert_eq!(
+            Running::start(&case, Way::Elsewhere)
+                .finish()
+                .status
+                .as_shell(),
+            128 + signal
+        );
+    }
 }

@@ -14,7 +14,9 @@ use testbed::cluster::Cluster;
 /// A process has its guard pages there as well, and needs home only to change them.
 fn guard_pages_go_where_there_are_none(suite: InSuite) {
     for way in [Way::Elsewhere, Way::Shuffled, Way::Wandering].map(suite) {
-        let case = guest("guard_pages").env("HOMENODE_FAULT", "guard-pages");
+        let case = guest("guard_pages")
+            .env("HOMENODE_FAULT", "guard-pages")
+            .needs_home("its host cannot make guard pages");
         check(way, &case);
     }
 }

@@ -11,9 +11,6 @@ use homenode_tests::{Case, Status, Way, check, tool};
 /// One test function per program and way.
 macro_rules! programs {
     ($($name:ident)*) => {
-        mod native {
-            $(#[test] fn $name() { super::run(super::Way::Native, super::$name()) })*
-        }
         mod home {
             $(#[test] fn $name() { super::run(super::Way::AtHome, super::$name()) })*
         }
@@ -49,7 +46,7 @@ type Program = Result<Case, &'static str>;
 
 fn run(way: Way, program: Program) {
     match program {
-        Ok(case) => check(way, &case),
+        Ok(case) => check(way, &case.stays_away()),
         Err(missing) => eprintln!("NOT RUN: {missing} is not installed; it is optional"),
     }
 }

@@ -56,7 +56,12 @@ fn is_killed_on_its_way(case: Case) {
     let ask = || drop(thread::spawn(move || migrate(&[&pid.to_string(), "3"])));
     let held = holds.at(&["home:", "inject", "ask a process about itself"], ask);
     kill(Pid::from_raw(pid), Signal::SIGKILL).expect("the command");
-    running.await_exit(false);
+    // It stops at its end when it has taken the signal.
+    let status = || std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let is_at_end = |status: String| {
+        status.contains("tracing stop") && status.contains("SigPnd:\t0000000000000000")
+    };
+    testbed::cluster::wait_for(|| is_at_end(status()), status);
     drop(held);
     let outcome = running.finish();
     assert_eq!(outcome.problems, Vec::<String>::new());
@@ -112,7 +117,9 @@ fn a_core_file_is_whole_if_its_process_is_to_migrate_meanwhile() {
         print(os.waitpid(child, 0)[1], [os.path.getsize(core) >> 28 for core in os.listdir()])\n\
         for core in os.listdir(): os.remove(core)";
     let program = mosexec().with_file_name("migrate");
-    let case = Case::script("python3", script).env("MIGRATE", &program.to_string_lossy());
+    let case = Case::script("python3", script)
+        .needs_home("it asks for that")
+        .env("MIGRATE", &program.to_string_lossy());
     check(Way::Elsewhere, &case);
 }
 
@@ -185,7 +192,8 @@ fn the_job_goes_on_while_a_file_is_read_for_a_new_program() {
         ("make", Way::Elsewhere, "read Makefile"),
     ];
     for (program, way, event) in cases {
-        let mut case = Case::new(["sh", "-c", script, program]).may_stay();
+        let mut case =
+            Case::new(["sh", "-c", script, program]).may_stay("its moves may be refused");
         if program == "make" {
             case = case.option("-j");
         }
@@ -204,4 +212,26 @@ fn the_job_goes_on_while_a_file_is_read_for_a_new_program() {
             "{program}"
         );
     }
+}
+
+#[test]
+fn no_thread_of_a_deputy_takes_a_signal_from_a_new_signalfd() {
+    let script = "import ctypes, os, signal, threading, time
+signal.pthread_sigmask(signal.SIG_BLOCK, [1]); os.kill(os.getpid(), 1)
+def read():
+    print('ready', flush=True)
+    while not os.path.exists('go'): time.sleep(0.01)
+    fd = ctypes.CDLL(None).signalfd(-1, bytes([1] + [0] * 127), os.O_NONBLOCK); time.sleep(0.05)
+    print(os.read(fd, 128)[0])
+threading.Thread(target=read).start()";
+    let (case, holds) = Holds::of(Case::script("python3", script));
+    let running = Running::start(&case, Way::Elsewhere);
+    running.await_output("ready");
+    let held = holds.at(&["home:", "obey HoldSignals"], || {
+        std::fs::write(running.work().join("go"), "").expect("a file of our own")
+    });
+    // Time for a guest that does not wait to go wrong.
+    thread::sleep(std::time::Duration::from_millis(500));
+    drop(held);
+    assert_eq!(running.finish().stdout, b"ready\n1\n");
 }

@@ -179,3 +179,13 @@ fn read_ahead_can_be_turned_off() {
     let outcome = running.finish();
     assert!(String::from_utf8_lossy(&outcome.stdout).contains("round 0 a\n"));
 }
+
+/// The shell only waits while the first worker begins, and then starts another on the same input.
+#[test]
+fn an_offset_that_a_waiting_parent_shares_stays_at_home() {
+    let script = r#"seq -f %07g 100000 > input; exec < input; trap : USR1
+        perl -e 'sysread STDIN, $block, 800 and print $block for 1..200; until (-e "over") { kill USR1, getppid; select $x, $x, $x, 0.05 } print while sysread STDIN, $_, 8000' <&0 > first &
+        wait; trap '' USR1; head -n 10000 > second; touch over; wait
+        sort first second | cmp - input"#;
+    homenode_tests::check(Way::Elsewhere, &Case::script("bash", script));
+}

@@ -1,80 +1,57 @@
-//! Which rows of the table, and which commands, no guest program makes.
-//!
-//! Those that are left are in `tests/uncovered.txt`, which may only shrink: a row that is new needs a
-//! guest program, and one that has got one is taken off.
+//! Every row of the table, and every command, is executed by a guest program on a host.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::path::Path;
 
+use homenode_tests::{Running, Way, guest, guest_names};
 use syscalls::row::Route;
 use syscalls::{X86_64, command};
 
-/// Every word of the guest programs, without their comments.
-fn words_of_guests() -> BTreeSet<String> {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("guests");
-    let mut words = BTreeSet::new();
-    for entry in fs::read_dir(directory)
-        .expect("the guest programs")
-        .flatten()
-    {
-        let path = entry.path();
-        // Shared headers hold only names.
-        if path.extension().is_none_or(|kind| kind != "c") {
-            continue;
-        }
-        let text = fs::read_to_string(path).expect("a source");
-        let code = without_comments(&text);
-        let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
-        words.extend(code.split(|c| !is_word(c)).map(str::to_owned));
-    }
-    words
-}
+/// The guests that make what those named `rows_*` leave out.
+const OTHERS: &str = "ahead_position another_user clocks_deadlines clocks_interrupted clone_shared cpu_timers daemon descriptors \
+    event_fds errors_descriptor errors_length errors_path errors_pointer exec_scripts files_at files_names files_seeks files_stat \
+    idle_waits ipc memory_policy own_filter pipe_basic protection_keys timer_overrun vfork_exec";
 
-fn without_comments(text: &str) -> String {
-    let mut code = String::new();
-    let mut rest = text;
-    while let Some(at) = rest.find("/*").into_iter().chain(rest.find("//")).min() {
-        code.push_str(&rest[..at]);
-        let end = if rest[at..].starts_with("/*") {
-            "*/"
-        } else {
-            "\n"
-        };
-        rest = match rest[at + 2..].find(end) {
-            Some(length) => &rest[at + 2 + length + end.len()..],
-            None => "",
-        };
-        code.push(' ');
-    }
-    code + rest
+/// Returns the names of the calls in the trace of a guest program, and those among their arguments.
+fn executed_by(name: &str) -> BTreeSet<String> {
+    let outcome =
+        Running::start(&guest(name).env("HOMENODE_LOG", "debug"), Way::Elsewhere).finish();
+    let trace = String::from_utf8_lossy(&outcome.stderr);
+    let calls = trace.lines().filter_map(|line| {
+        line.strip_prefix("[pid ")?
+            .split_once("] ")?
+            .1
+            .split_once('(')
+    });
+    let names = calls.flat_map(|(name, arguments)| {
+        arguments
+            .split([',', ' ', ')'])
+            .take(5)
+            .filter(|word| !word.contains(char::is_lowercase))
+            .chain([name])
+    });
+    names.map(str::to_owned).collect()
 }
 
 #[test]
-fn every_row_has_a_guest_program() {
-    let words = words_of_guests();
-    let is_made = |name: &str| words.contains(name) || words.contains(&format!("SYS_{name}"));
-    let rows = X86_64
-        .iter()
-        .filter(|row| row.route != Route::Here)
-        .map(|row| row.name.to_owned());
-    let commands = command::commands()
-        .filter(|command| command.route != Route::Here)
-        // Commands without a name of their own are few.
-        .filter(|command| !command.name.contains(' '))
-        .map(|command| command.name.to_owned());
-    let uncovered: BTreeSet<String> = rows.chain(commands).filter(|name| !is_made(name)).collect();
-    let listed: BTreeSet<String> = include_str!("../uncovered.txt")
-        .lines()
-        .filter(|line| !line.starts_with('#'))
-        .flat_map(str::split_whitespace)
-        .map(str::to_owned)
-        .collect();
-    let new: Vec<_> = uncovered.difference(&listed).collect();
-    assert!(new.is_empty(), "no guest program makes {new:?}");
-    let covered: Vec<_> = listed.difference(&uncovered).collect();
+fn every_row_is_executed_on_a_host() {
+    if !nix::unistd::geteuid().is_root() {
+        return eprintln!("NOT RUN: it needs root");
+    }
+    let rows = X86_64.iter().map(|row| (row.name, row.route));
+    let commands = command::commands().map(|command| (command.name, command.route));
+    // Commands without a name of their own are few.
+    let all = rows
+        .chain(commands)
+        .filter(|(name, route)| *route != Route::Here && !name.contains(' '));
+    let mut left = BTreeSet::from_iter(all.map(|(name, _)| name));
+    let is_meant =
+        |name: &String| name.starts_with("rows_") || OTHERS.split(' ').any(|other| other == name);
+    for name in guest_names().into_iter().filter(is_meant) {
+        let executed = executed_by(&name);
+        left.retain(|name| !executed.contains(*name));
+    }
     assert!(
-        covered.is_empty(),
-        "take off tests/uncovered.txt: {covered:?}"
+        left.is_empty(),
+        "no guest program executes {left:?} on a host"
     );
 }

@@ -5,10 +5,6 @@ use homenode_tests::{Way, check, guest};
 /// `sees_moves`: a move shows, since mappings that lie side by side may become one.
 macro_rules! scale {
     (anywhere: $($name:ident)*; sees_moves: $($seeing:ident)*;) => {
-        mod native {
-            $(#[test] fn $name() { super::check(super::Way::Native, &super::guest(stringify!($name))) })*
-            $(#[test] fn $seeing() { super::check(super::Way::Native, &super::guest(stringify!($seeing))) })*
-        }
         mod elsewhere {
             $(#[test] fn $name() { super::check(super::Way::Elsewhere, &super::guest(stringify!($name))) })*
             $(#[test] fn $seeing() { super::check(super::Way::Elsewhere, &super::guest(stringify!($seeing))) })*

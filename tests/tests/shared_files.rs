@@ -90,18 +90,18 @@ fn the_disk_is_full_when_changes_come_home() {
         return;
     }
     let script = "import mmap, os\n\
-                  file = open('/mnt/file', 'w+b'); file.truncate(1 << 19)\n\
+                  file = open('/tmp/mnt/file', 'w+b'); file.truncate(1 << 19)\n\
                   memory = mmap.mmap(file.fileno(), 1 << 19)\n\
                   for at in range(0, 1 << 19, 4096): memory[at] = 1\n\
                   os.stat('/')\n\
                   print(sum(memory[at] for at in range(0, 1 << 19, 4096)))";
     let around = "exec unshare --mount bash -c '
-                      mount -t tmpfs -o size=64k none /mnt || exit 99
+                      mount -t tmpfs -o size=64k --mkdir none /tmp/mnt || exit 99
                       exec \"$@\"' bash \"$@\"";
     let outcome = told(Case::script("python3", script).around(around));
     // Its memory keeps what it has written.
     assert_eq!(String::from_utf8_lossy(&outcome.stdout), "128\n");
-    let expected = "cannot write /mnt/file: No space left on device";
+    let expected = "cannot write /tmp/mnt/file: No space left on device";
     assert_eq!(stderr(&outcome).matches(expected).count(), 1, "{outcome:?}");
 }
 

@@ -785,7 +785,7 @@ print(sum(results.get() for _ in workers) * 2 == count.value == os.fstat(log).st
 }
 
 #[test]
-fn a_header_that_is_overwritten_is_taken_back() {
+fn a_header_is_overwritten_once() {
     let program = "\
 import os, time
 file, count = os.open('own', os.O_RDWR | os.O_CREAT | os.O_EXCL), 0
@@ -803,5 +803,27 @@ while not os.path.exists('over'): time.sleep(0.01)";
         );
         cut();
     });
-    assert!(status == 0 && !said.contains("it wrote over"));
+    assert!(status == 0 && !said.contains("neither wait nor be taken back"));
+}
+
+/// The host is lost while the program writes. A reader that polls must see each length and each line for good.
+#[test]
+fn no_reader_sees_a_file_shrink() {
+    for mode in [">", "+>", ">>"] {
+        let program = "open LOG, $ARGV[0], 'log'; mkdir 'ready'; until (-e 'over') { syswrite LOG, ++$count . ' ' . time . qq(\\n); select $x, $x, $x, 0.005 }";
+        let (status, _, said) =
+            lose_host(&surviving(["perl", "-e", program, mode]), |running, cut| {
+                let read = || fs::read_to_string(running.work().join("log")).unwrap_or_default();
+                wait_for(|| read().lines().count() > 50, read);
+                let before = read();
+                cut();
+                let mut seen = before.clone();
+                while seen.len() < before.len() + 3000 {
+                    let now = read();
+                    assert!(now.starts_with(&seen), "{mode}: {seen} has become {now}");
+                    seen = now;
+                }
+            });
+        assert_eq!(status, 0, "{said}");
+    }
 }

@@ -10,19 +10,32 @@ use testbed::cluster::{Cluster, Said, wait_for};
 const COUNTS: &str =
     "n=0; until [ -e stop ]; do n=$((n + 1)); echo $n >> numbers; sleep 0.05; done; echo $n";
 
-/// Each node runs a guest on the other, unless it shows that one as of another release; then it says what to do.
-fn exchange_guests(cluster: &Cluster) {
+/// Each node runs a guest on the other, unless the version of their jobs `differs`; then it says what to do.
+fn exchange_guests(cluster: &Cluster, differs: bool) {
     for (home, host) in [("n1", "n2"), ("n2", "n1")] {
         let home = cluster.named(home);
         home.await_nodes(|nodes| nodes.lines().filter(|line| line.contains(" MiB")).count() == 2);
         let said = home.run("mosexec", &["--on", host, "--lock", "cat", "mosd.toml"]);
-        let differs = said.status == 125 && said.stderr.contains("pgrade");
+        assert_eq!(
+            said.status == 125 && said.stderr.contains("pgrade"),
+            differs,
+            "{said:?}"
+        );
         home.await_nodes(|nodes| differs == (nodes.contains("older") || nodes.contains("newer")));
         if !differs {
             assert!(said.ok().contains(&home.name));
         }
         assert_eq!(home.run("mosexec", &["-j", "echo", "runs"]).ok(), "runs\n");
     }
+}
+
+/// Returns the line with the version of jobs in these `sources`.
+fn jobs_version(sources: &Path) -> String {
+    let text = fs::read_to_string(sources.join("crates/cluster/src/load.rs")).expect("the sources");
+    text.lines()
+        .find(|line| line.contains("const JOBS_VERSION"))
+        .expect("a version")
+        .to_owned()
 }
 
 /// Upgrades the nodes in this order, while a job of the first runs on the second.
@@ -51,7 +64,10 @@ fn upgrade(order: [usize; 2]) {
         let _ = node.mosctl(&["stop"]).ok();
         node.await_end();
         node.start();
-        exchange_guests(&cluster);
+        exchange_guests(
+            &cluster,
+            number == order[0] && jobs_version(&last.join("../..")) != jobs_version("..".as_ref()),
+        );
         let before = numbers();
         wait_for(|| numbers() != before, || "the job has stopped".to_owned());
     }

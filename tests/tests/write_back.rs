@@ -1,6 +1,6 @@
 //! Writes that a host answers itself lose no error.
 
-use homenode_tests::{Case, Outcome, Running, Status, Way, mosexec};
+use homenode_tests::{Case, Outcome, Running, Status, Way, check, mosexec};
 
 fn run(case: &Case) -> (Outcome, String) {
     let outcome = Running::start(case, Way::Elsewhere).finish();
@@ -206,4 +206,16 @@ with tempfile.TemporaryDirectory(dir="/dev/shm") as watched:
         "status=none",
     ]);
     homenode_tests::check(Way::Elsewhere, &case.around(around));
+}
+
+/// A pipe has 16 pages, and a short write begins a new one if it does not fit into the last.
+#[test]
+fn a_pipe_holds_as_much_as_natively() {
+    let script = "import os, subprocess
+for size, work, is_shared in (64, 0, 0), (64, 2000, 0), (100, 1000, 1), (1000, 9000, 0), (1500, 9000, 1), (7, 100, 0):
+    (reader, writer), count = os.pipe(), 4096 // size * 16
+    child = subprocess.Popen(['perl', '-e', f'for (1..{count}) {{ syswrite STDOUT, 1 x {size}; $x++ for 1..{work} }}'], stdout=writer)
+    if not is_shared: os.close(writer)
+    print(child.wait(), len(os.read(reader, 1 << 20)))";
+    check(Way::Elsewhere, &Case::script("python3", script));
 }

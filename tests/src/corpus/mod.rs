@@ -162,7 +162,10 @@ impl Program {
             ),
             differences: Vec::new(),
         };
-        let case = case.option("--stats").option("-");
+        let case = case
+            .option("--stats")
+            .option("-")
+            .may_stay("its own statistics are checked here");
         for way in ways {
             let (mut guest, seconds) = run(&case, *way);
             let stay = Stay::take(&mut guest.stderr);

@@ -74,3 +74,29 @@ fn a_job_that_cleans_up_replaces_no_periodic_checkpoint() {
         ));
     }
 }
+
+/// bash makes tee a child of the process that becomes mosexec.
+#[test]
+fn a_job_behind_a_process_substitution_is_saved() {
+    for options in ["", "--embedded 2 --on 2"] {
+        passes(&format!(
+            r#"
+            mosexec {options} --checkpoint saved --checkpoint-on TERM -- sh -c 'echo ready; until [ -e over ]; do :; done; echo end' \
+                < <(:) > >(tee log > /dev/null) 2> >(cat > said) &
+            job=$!; await 'grep -qs ready log'
+            kill $job; wait $job || :
+            touch over
+            [ "$(mosexec --restart saved)" = end ]"#
+        ));
+    }
+}
+
+#[test]
+fn checkpoints_that_keep_failing_are_reported_although_the_job_has_redirected_its_errors() {
+    passes(
+        r#"
+        start mosexec --checkpoint saved --checkpoint-every 1 -- sh -c 'exec 2> /dev/null; exec perl -e "socket S, 16, 3, 0; sleep"' 2> said
+        await 'grep -qs "no checkpoint.*4 times in a row" said'
+        crash"#,
+    );
+}

@@ -108,3 +108,9 @@ END
         "True\nTrue\nTrue\n1\n",
     );
 }
+
+#[test]
+fn a_disk_in_which_ssh_was_started_is_free_when_the_job_ends() {
+    let job = "cp login disk; cd disk; exec mosexec --ssh box md5sum a* > out 2> errors";
+    prints(&crate::job_end::with_disk(job), "free 0\n");
+}
