@@ -5,8 +5,9 @@
 #   ./test.sh                              the gate: format, lints, and all tests that depend on neither chance nor load
 #   ./test.sh FILTER...                    only the tests that cargo-nextest finds by these words or options
 #   ./test.sh --long [MINUTES] [FILTER...] the soak: the tests of tests/soak.txt, or those of the filter, for 20 minutes
+#   ./test.sh --long all [FILTER...]       each of those once; after an interruption, those that are left
 #
-# No test is retried. Those that cannot run here are named at the end. With CI=true they fail, unless
+# No test is retried. The last line says how many cannot run here, and why. With CI=true they fail, unless
 # tests/optional.txt lists the reason.
 set -euo pipefail
 cd "$(dirname "$0")"
@@ -15,7 +16,7 @@ minutes=
 if [ "${1:-}" = --long ]; then
     minutes=20
     shift
-    if [[ ${1:-} =~ ^[0-9]+([.][0-9]+)?$ ]]; then
+    if [[ ${1:-} =~ ^(all|[0-9]+([.][0-9]+)?)$ ]]; then
         minutes=$1
         shift
     fi
@@ -43,7 +44,7 @@ is_missing() {
     libc6-dev) ! [ -e /usr/include/stdio.h ] ;;
     bash-completion) ! [ -e /usr/share/bash-completion/bash_completion ] ;;
     python3-psutil) ! /usr/bin/python3 -c 'import psutil' 2> /dev/null ;;
-    python3-numpy) ! /usr/bin/python3 -c 'import numpy' 2> /dev/null ;;
+    python3-numpy) ! /usr/bin/python3 -c 'import numpy.linalg' 2> /dev/null ;;
     libopenblas0-pthread) ! PATH=$tools_path ldconfig -p | grep libopenblas > /dev/null ;;
     # It must be a static one: it is the guest without a loader.
     busybox-static) ! has busybox || readelf -lW "$(PATH=$tools_path command -v busybox)" | grep -q INTERP ;;
@@ -58,21 +59,34 @@ command -v cargo > /dev/null || fail 'cargo is missing: install Rust from https:
 version=$(cargo --version | cut -d ' ' -f 2)
 [ "$(printf '%s\n' 1.95 "$version" | sort -V | head -n 1)" = 1.95 ] ||
     fail "cargo $version is too old, 1.95 is needed: rustup update, or install Rust from https://rustup.rs"
-packages=
-for pair in $needed; do
-    if is_missing "${pair%%:*}" "${pair#*:}"; then packages="$packages ${pair#*:}"; fi
-done
-if [ -n "$packages" ]; then
-    [ "$(id -u)" = 0 ] || fail "missing packages; as root: apt-get install$packages"
-    command -v apt-get > /dev/null || fail "missing, and there is no apt-get:$packages"
-    echo "installing the Debian packages:$packages"
-    apt-get update -qq
+missing() {
+    for pair in $needed; do
+        if is_missing "${pair%%:*}" "${pair#*:}"; then echo "${pair#*:}"; fi
+    done | sort -u | xargs
+}
+packages=$(missing)
+if [ -n "$packages" ] && [ "$(id -u)" = 0 ] && command -v apt-get > /dev/null; then
+    echo "installing the Debian packages: $packages"
     # shellcheck disable=SC2086
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $packages > /dev/null
+    { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $packages > /dev/null; } ||
+        echo 'they cannot be installed'
+    packages=$(missing)
 fi
-for pair in $needed; do
-    if is_missing "${pair%%:*}" "${pair#*:}"; then fail "${pair%%:*} (package ${pair#*:}) is not in $tools_path"; fi
+for tool in cc python3; do
+    command -v $tool > /dev/null || fail "no test runs without $tool; as root: apt-get install $packages"
 done
+[ -z "$packages" ] || echo "some tests need more packages; as root: apt-get install $packages"
+# The runners leave out the tests that tests/needs.txt lists for these words.
+export HOMENODE_LACKS=$packages
+if [ "$(id -u)" != 0 ]; then
+    echo 'some tests need root'
+    HOMENODE_LACKS="root $HOMENODE_LACKS"
+fi
+if ! said=$("$PWD/tests/runner/isolated" unshare --map-root-user --mount --pid --time --fork true 2>&1); then
+    echo "most tests need namespaces, which cannot be made here (in Docker: --privileged): $said"
+    HOMENODE_LACKS="namespaces $HOMENODE_LACKS"
+fi
+[ "${CI:-}" != true ] || [ -z "$HOMENODE_LACKS" ] || fail "with CI=true all tests have to run, but this machine lacks: $HOMENODE_LACKS"
 if ! cargo nextest --version > /dev/null 2>&1; then
     echo 'installing cargo-nextest with cargo (some minutes)'
     cargo install --locked cargo-nextest
@@ -82,7 +96,7 @@ if ! { cargo fmt --version && cargo clippy --version; } > /dev/null 2>&1; then
     echo 'adding rustfmt and clippy with rustup'
     rustup component add rustfmt clippy
 fi
-echo 'everything is here'
+[ -n "$HOMENODE_LACKS" ] || echo 'everything is installed'
 
 # Nothing is built twice in a fresh clone, so incremental compilation would only cost time.
 [ "${CI:-}" != true ] || export CARGO_INCREMENTAL=0
@@ -120,11 +134,20 @@ if [ -n "$minutes" ]; then
             echo "no archive: Rust's libraries for $static are missing, and rustup cannot add them"
         fi
     fi
-    say "the soak, for $minutes minutes"
+    say 'the soak'
     exec python3 tests/runner/soak.py "$target" "$minutes" "$@"
 fi
 
-[ $# = 0 ] || exec python3 tests/runner/gate.py "$@"
+rm -f target/nextest/not-run.txt
+conclude() { # STATUS, WHAT
+    say "$2 $([ "$1" = 0 ] && echo passed || echo failed); $(cat target/nextest/not-run.txt 2> /dev/null || echo 'the run was cut short')"
+    exit "$1"
+}
+
+if [ $# != 0 ]; then
+    python3 tests/runner/gate.py "$@" || conclude $? 'the selection has'
+    conclude 0 'the selection has'
+fi
 
 say 'the suites and their runners'
 python3 tests/runner/checks.py
@@ -145,5 +168,4 @@ if [ "${status[0]}" != 0 ]; then
     grep -v '^ *\(Compiling\|Checking\|Documenting\) ' "$target/lints.log" >&2 || true
     fail 'cargo clippy, cargo doc or packaging/homenode/check has failed'
 fi
-[ "${status[1]}" = 0 ] || exit "${status[1]}"
-say 'the gate has passed'
+conclude "${status[1]}" 'the gate has'

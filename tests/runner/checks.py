@@ -8,11 +8,14 @@ import socket
 import subprocess
 import tempfile
 import unittest
+from unittest import mock
 from xml.etree import ElementTree
 
 import gate
 import soak
 import suites
+
+NEEDS_NAMESPACES = unittest.skipIf("namespaces" in os.environ.get("HOMENODE_LACKS", ""), "it needs namespaces")
 
 
 class Suites(unittest.TestCase):
@@ -39,7 +42,7 @@ class Suites(unittest.TestCase):
             self.assertEqual(files - {"main"}, set(re.findall(r"^mod (\w+);", main.read_text(), re.MULTILINE)), main)
 
     def test_each_rule_names_a_test(self):
-        self.assertEqual([rule for rule in self.rules if not any(map(rule.matches, self.tests))], [])
+        self.assertEqual([rule for rule in self.rules + suites.read_rules("needs.txt", None) if not any(map(rule.matches, self.tests))], [])
 
 
 class Runners(unittest.TestCase):
@@ -56,8 +59,8 @@ class Runners(unittest.TestCase):
         program.chmod(0o755)
         return suites.Test("fake", name, str(program), str(self.directory))
 
-    def soak_of(self, *tests):
-        return soak.Soak(dict.fromkeys(tests, suites.ALONE), self.directory, "abc123", slots=2)
+    def soak_of(self, *tests, progress=None):
+        return soak.Soak(dict.fromkeys(tests, suites.ALONE), self.directory, "abc123", 2, progress)
 
     def run_until(self, running, is_done):
         """Runs a soak until a condition holds, as Ctrl-C would end it. Returns what it prints."""
@@ -75,7 +78,7 @@ class Runners(unittest.TestCase):
 
     def test_the_soak_goes_on_after_a_failure_and_keeps_it(self):
         running = self.soak_of(self.fake_test("bad", "echo it was $SEED; exit 1"), self.fake_test("good", ":"))
-        said = self.run_until(running, lambda: sum(running.counts.values()) == 4)
+        said = self.run_until(running, lambda: len(running.results) == 4)
         self.assertIn("2 passed, 2 failed", said)
         kept = [file.read_text() for file in (self.directory / "soak/failures").iterdir()]
         self.assertEqual(len(kept), 2)
@@ -85,7 +88,7 @@ class Runners(unittest.TestCase):
         tests = [self.fake_test(name, ":") for name in "abcde"]
         first = self.soak_of(*tests)
         order = list(first.waiting)
-        self.run_until(first, lambda: first.counts["passed"] == 3)
+        self.run_until(first, lambda: len(first.results) == 3)
         following = list(self.soak_of(*tests).waiting)
         self.assertEqual((set(following[:2]), following[2:]), (set(order[3:]), order[:3]))
 
@@ -94,16 +97,37 @@ class Runners(unittest.TestCase):
         order = soak.Soak(sections, self.directory, "abc123", slots=2).waiting
         self.assertEqual([test.name for test in order], ["first", "alone", "together", "campaigns"])
 
+    def test_a_whole_soak_is_continued_and_remembers_its_failures(self):
+        tests = [self.fake_test(name, f"echo {name} >> ran; [ $(wc -l < ran) != 1 ]") for name in "abc"]
+        first = self.soak_of(*tests, progress=self.directory / "progress")
+        self.assertIn("2 tests did not run", self.run_until(first, lambda: first.results))
+        with contextlib.redirect_stdout(io.StringIO()) as said:
+            second = self.soak_of(*tests, progress=self.directory / "progress")
+            second.run(600)
+        self.assertRegex(said.getvalue(), "2 passed, 1 failed.* 0 tests did not run")
+        self.assertEqual(sorted((self.directory / "ran").read_text().split()), list("abc"))
+        self.assertEqual((second.has_passed(), (self.directory / "progress").exists()), (False, False))
+
+    def test_a_campaign_that_hangs_fails_the_soak(self):
+        sections = {self.fake_test("endless", "exec sleep 9999"): suites.CAMPAIGNS}
+        running = soak.Soak(sections, self.directory, "abc123", 2, self.directory / "progress")
+        with mock.patch.object(soak, "CAMPAIGN_TIMEOUT_SECONDS", 1), contextlib.redirect_stdout(io.StringIO()) as said:
+            running.run(600)
+        self.assertIn("1 hung", said.getvalue())
+        self.assertFalse(running.has_passed())
+
+    @NEEDS_NAMESPACES
     def test_the_end_of_a_soak_ends_its_tests_without_failing_them(self):
         os.mkfifo(self.directory / "held")
         held = os.open(self.directory / "held", os.O_RDONLY | os.O_NONBLOCK)
         self.addCleanup(os.close, held)
         running = self.soak_of(self.fake_test("endless", "exec > held; setsid sleep 9999 & : > began; wait"))
         said = self.run_until(running, (self.directory / "began").exists)
-        self.assertRegex(said, "unfinished .* fake endless\n0 passed, 0 failed")
+        self.assertRegex(said, "unfinished .* fake endless\n0 passed, 0 failed.* 1 tests did not run")
         os.set_blocking(held, True)
         self.assertEqual(os.read(held, 1), b"")
 
+    @NEEDS_NAMESPACES
     def test_an_isolated_test_sees_nothing_of_others(self):
         with socket.create_server(("127.0.0.1", 0)), tempfile.NamedTemporaryFile(dir="/tmp") as other:
             script = f"echo /proc/[0-9]*; tail -n +2 /proc/net/tcp; [ -e {other.name} ] || exit 7"
@@ -115,7 +139,7 @@ class Runners(unittest.TestCase):
         report = """<s><testcase classname="a" name="steady"/><testcase classname="a" name="b::c">
             <system-err>NOT RUN: it needs a tool</system-err></testcase></s>"""
         with contextlib.redirect_stdout(io.StringIO()) as said:
-            self.assertFalse(gate.show_skipped(ElementTree.fromstring(report)))
+            self.assertFalse(gate.show_skipped(gate.skipped_among(ElementTree.fromstring(report))))
         self.assertEqual(said.getvalue(), "SKIPPED (required): it needs a tool\n    a b::c\n")
 
 

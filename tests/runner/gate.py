@@ -11,6 +11,10 @@ import suites
 
 # nextest keeps it below the workspace, wherever the target directory is.
 RESULTS = suites.ROOT / "target/nextest/gate/junit.xml"
+FILTER = suites.ROOT / "target/nextest/needs.toml"
+# The end of the last line of test.sh.
+SUMMARY = suites.ROOT / "target/nextest/not-run.txt"
+SHOWN_MAX = 20
 
 
 def output_of(run):
@@ -29,17 +33,20 @@ def show_longest(cases):
         print(f"{took:6.0f} s  {name}")
 
 
-def show_skipped(cases):
-    """Names the tests that have printed "NOT RUN: reason". Returns whether optional.txt lists all reasons."""
+def skipped_among(cases):
+    """The reason of each test that has printed "NOT RUN: reason", by its name."""
+    return {name_of(case): found[1] for case in cases if (found := re.search(r"NOT RUN: (.*)", output_of(case)))}
+
+
+def show_skipped(skipped):
+    """Names the tests that could not run. Returns whether optional.txt lists all reasons."""
     lines = (suites.ROOT / "tests/optional.txt").read_text().splitlines()
     optional = [line for line in lines if line and not line.startswith("#")]
-    skipped = collections.defaultdict(list)
-    for case in cases:
-        for reason in set(re.findall(r"NOT RUN: (.*)", output_of(case))):
-            skipped[reason].append(name_of(case))
-    required = [reason for reason in skipped if not any(re.search(known, reason) for known in optional)]
-    for reason, tests in sorted(skipped.items()):
-        print(f"SKIPPED ({'required' if reason in required else 'optional'}): {reason}", *sorted(tests), sep="\n    ")
+    required = {reason for reason in skipped.values() if not any(re.search(known, reason) for known in optional)}
+    for reason in sorted(set(skipped.values())):
+        tests = sorted(name for name in skipped if skipped[name] == reason)
+        tests[SHOWN_MAX:] = [f"and {len(tests) - SHOWN_MAX} more"] if tests[SHOWN_MAX:] else []
+        print(f"SKIPPED ({'required' if reason in required else 'optional'}): {reason}", *tests, sep="\n    ")
     return not required
 
 
@@ -49,6 +56,15 @@ def main(selection):
         selection = ["-E", suites.gate_filterset(suites.read_rules())]
         # The harness then refuses moves by a timer and random faults.
         environment["HOMENODE_GATE"] = "1"
+    skipped, unmet = {}, suites.unmet_needs()
+    if unmet:
+        tests = suites.list_tests(*selection)
+        skipped = {str(test): why for test in tests if (why := suites.section_of(test, unmet)) != suites.GATE}
+        # Unlike a further -E, this filter narrows any selection.
+        FILTER.parent.mkdir(parents=True, exist_ok=True)
+        profile = f"[profile.gate]\ndefault-filter = {json.dumps(suites.gate_filterset(unmet))}"
+        FILTER.write_text((suites.ROOT / ".config/nextest.toml").read_text().replace("[profile.gate]", profile))
+        selection = [f"--config-file={FILTER}", *selection]
     RESULTS.unlink(missing_ok=True)
     runner = f"target.'cfg(unix)'.runner=[{json.dumps(str(suites.ISOLATED))}]"
     command = ["cargo", "nextest", "run", "--workspace", "--profile=gate", "--config", runner, *selection]
@@ -56,9 +72,11 @@ def main(selection):
     if RESULTS.exists():
         cases = list(ElementTree.parse(RESULTS).iter("testcase"))
         show_longest(cases)
-        are_optional = show_skipped(cases)
-        if not are_optional and os.environ.get("CI") == "true":
-            return "required tests could not run; provide what they need, or list the reason in tests/optional.txt"
+        skipped |= skipped_among(cases)
+    if not show_skipped(skipped) and os.environ.get("CI") == "true":
+        print("required tests could not run; provide what they need, or list the reason in tests/optional.txt")
+        status = status or 1
+    SUMMARY.write_text(suites.not_run(skipped.values()) if skipped else "all tests have run")
     return status
 
 

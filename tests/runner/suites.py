@@ -1,6 +1,8 @@
 """Which test belongs to which suite. tests/soak.txt names those of the soak; all others are the gate."""
+import collections
 import dataclasses
 import json
+import os
 import pathlib
 import re
 import subprocess
@@ -39,11 +41,11 @@ class Test:
         return f"{self.binary} {self.name}"
 
 
-def read_rules():
+def read_rules(name="soak.txt", sections=(*SOAK, BY_HAND, GATE)):
     rules, section = [], None
-    for number, line in enumerate((ROOT / "tests/soak.txt").read_text().splitlines(), 1):
+    for number, line in enumerate((ROOT / "tests" / name).read_text().splitlines(), 1):
         line = line.partition("#")[0].strip()
-        if line.startswith("[") and line[1:-1] in (*SOAK, BY_HAND, GATE):
+        if line.startswith("[") and (not sections or line[1:-1] in sections):
             section = line[1:-1]
         elif section and len(line.split()) > 1:
             binary, *tests = line.split()
@@ -51,8 +53,25 @@ def read_rules():
                 binary, tests = "homenode-tests::all", [f"{binary[2:]}::{test}" for test in tests]
             rules += [Rule(section, binary, test) for test in tests]
         elif line:
-            raise SystemExit(f"tests/soak.txt, line {number}: expected a known [section], or a binary and its tests")
+            raise SystemExit(f"tests/{name}, line {number}: expected a known [section], or a binary and its tests")
     return rules
+
+
+def unmet_needs():
+    """The rules of needs.txt for what test.sh has found missing. The section of each is the reason, in words."""
+    rules, text = read_rules("needs.txt", None), (ROOT / "tests/needs.txt").read_text()
+    return [
+        dataclasses.replace(rule, section=f"it needs {lack}")
+        for lack in os.environ.get("HOMENODE_LACKS", "").split()
+        for rule in rules
+        if rule.section == (lack if f"[{lack}]" in text else "namespaces")
+    ]
+
+
+def not_run(reasons):
+    """One line about tests that could not run, given the reason of each."""
+    counts = collections.Counter("it needs root" if re.search(r"needs? root", reason) else reason for reason in reasons)
+    return f"{sum(counts.values())} tests did not run" + "".join(f"; {count}: {reason}" for reason, count in counts.most_common())
 
 
 def section_of(test, rules):
