@@ -460,10 +460,10 @@ impl Tracer {
 
     /// Kills process `pid`, which cannot continue after `error`, and tells its user `what` has happened, unless it had been killed.
     fn lose(&self, pid: i32, what: &str, error: &ImageError) {
-        if !error.has_ended() {
-            user_message::write(pid, &format!("process {pid} {what}: {error}"));
+        match error.has_ended() {
+            true => ptrace::kill_if_alive(pid),
+            false => user_message::kill_because(pid, &format!("process {pid} {what}: {error}")),
         }
-        ptrace::kill_if_alive(pid);
     }
 }
 

@@ -4,9 +4,10 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
 
+use image::process_state::fatal_signals;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use sys::pidfd;
 use sys::thread::SMALL_STACK_BYTES;
+use sys::{pidfd, ptrace};
 
 /// Writes `text` to the standard error of process `pid`. Returns `false` if the process has none,
 /// or is about to end: then the text is in the log.
@@ -16,6 +17,14 @@ pub(crate) fn write(pid: i32, text: &str) -> bool {
         tracing::error!("{text}");
     }
     written.is_ok()
+}
+
+/// Kills process `pid`, and writes the reason `text`. Nothing is said of a process that was killed already: that explains any failure.
+pub(crate) fn kill_because(pid: i32, text: &str) {
+    if !fatal_signals::is_dying(pid) {
+        write(pid, text);
+    }
+    ptrace::kill_if_alive(pid);
 }
 
 /// Leaves the write to another thread if `stderr` has no room. The tracer must not wait for its reader, whom it may have stopped.

@@ -18,7 +18,9 @@ static long long used_ns(clockid_t clock)
 
 static void handler(int signal, siginfo_t *info, void *context)
 {
-    (void)info, (void)context;
+    (void)context;
+    if (signal == SIGXCPU)
+        EQUAL(info->si_code, SI_KERNEL);
     at_ns = used_ns(CLOCK_PROCESS_CPUTIME_ID);
     virtual_ += signal == SIGVTALRM;
     profiling += signal == SIGPROF;

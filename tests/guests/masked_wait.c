@@ -179,10 +179,27 @@ static void try_ignored(enum way way)
     OKAY(close(poller));
 }
 
-int main(void)
+/* One wait, to which a test sends SIGUSR1 and then SIGUSR2. */
+static void try_once(enum way way)
+{
+    int ends[2], poller = (int)OKAY(epoll_create1(0));
+    OKAY(pipe(ends));
+    sigset_t mask;
+    sigemptyset(&mask);
+    sigaddset(&mask, SIGUSR2);
+    OKAY(sigprocmask(SIG_BLOCK, &mask, NULL));
+    FAILS(wait_by(way, ends[0], poller, -1), EINTR);
+    CHECK(ones == 1 && twos == 1 && one_at >= two_at);
+}
+
+int main(int count, char **arguments)
 {
     handle(SIGUSR1, handler, 0);
     handle(SIGUSR2, handler, 0);
+    if (count > 1) {
+        try_once(atoi(arguments[1]));
+        return ok("masked_wait");
+    }
     try(BY_PPOLL);
     try(BY_PSELECT);
     try(BY_EPOLL);

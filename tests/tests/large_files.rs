@@ -39,8 +39,27 @@ fn without_fuse_it_comes_home_and_says_why() {
     assert!(said.contains("its host needs /dev/fuse"), "{said}");
 }
 
+/// The host has mapped the file by its own name for it.
+#[test]
+fn a_file_that_was_renamed_is_still_that_file_at_home() {
+    let case = guest("mmap_large").env("HOMENODE_FAULT", "fuse");
+    check(Way::Elsewhere, &case.needs_home("its host lacks FUSE"));
+    let program = "\
+import mmap, os
+open('first', 'w').write('old')
+mapped = mmap.mmap(os.open('first', os.O_RDONLY), 0, access=mmap.ACCESS_READ)
+os.rename('first', 'second')
+os.write(os.open('second', os.O_WRONLY), b'new')
+print(mapped[:], '/second' in open('/proc/self/maps').read())";
+    let case = Case::script("python3", program).says("b'new' True");
+    check(Way::Elsewhere, &case);
+}
+
 fn a_large_file_reads_the_same_on_every_node(suite: InSuite) {
-    for faults in ["local-file", "local-file,fuse"] {
+    for faults in ["local-file,fuse", "local-file"] {
+        if !faults.ends_with("fuse") && !has_fuse() {
+            return;
+        }
         for way in [Way::Elsewhere, Way::Shuffled, Way::Wandering].map(suite) {
             let case = guest("mmap_large").env("HOMENODE_FAULT", faults);
             check(

@@ -1,14 +1,16 @@
 //! Races, each forced by a hold, and moves at given calls.
 
+use std::path::Path;
 use std::thread;
 
 use homenode_tests::{
-    Case, Holds, Running, Status, Way, check, guest, has_post_copy, migrate, mosexec,
+    Case, Holds, Process, Running, Status, Way, check, guest, has_post_copy, migrate, mosexec,
 };
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use recorder::Recording;
 use testbed::cgroup::Cgroup;
+use testbed::cluster::wait_for;
 
 /// Runs `case`, which must give the native result. Returns the events of all nodes.
 fn events(way: Way, case: Case) -> Vec<String> {
@@ -56,16 +58,118 @@ fn is_killed_on_its_way(case: Case) {
     let ask = || drop(thread::spawn(move || migrate(&[&pid.to_string(), "3"])));
     let held = holds.at(&["home:", "inject", "ask a process about itself"], ask);
     kill(Pid::from_raw(pid), Signal::SIGKILL).expect("the command");
-    // It stops at its end when it has taken the signal.
-    let status = || std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let is_at_end = |status: String| {
-        status.contains("tracing stop") && status.contains("SigPnd:\t0000000000000000")
-    };
-    testbed::cluster::wait_for(|| is_at_end(status()), status);
+    await_end_stop(pid);
     drop(held);
     let outcome = running.finish();
     assert_eq!(outcome.problems, Vec::<String>::new());
     assert_eq!(outcome.status, Status::Killed(libc::SIGKILL));
+}
+
+#[test]
+fn nothing_is_said_of_a_process_that_is_killed_while_its_host_sends_it() {
+    let (case, holds) =
+        Holds::of(Case::script("sh", "echo ready; while :; do :; done").option("--no-post-copy"));
+    let running = Running::start(&case, Way::Elsewhere);
+    running.await_output("ready");
+    let pid = running.pid();
+    let ask = || drop(thread::spawn(move || migrate(&[&pid.to_string(), "1"])));
+    let sender = holds.at(&["node2:", "send the pages"], ask);
+    // Home then hears of the failure before it lets the process end.
+    let tracer = holds.at(&["node2:", "stop", "Ended"], || {
+        kill(Pid::from_raw(pid), Signal::SIGKILL).expect("the command");
+    });
+    drop(sender);
+    holds.await_events(&[&["home:", "obey", "Cannot"]]);
+    drop(tracer);
+    let outcome = running.finish();
+    assert_eq!(outcome.problems, Vec::<String>::new());
+    assert_eq!(
+        (outcome.status, &*String::from_utf8_lossy(&outcome.stderr)),
+        (Status::Killed(libc::SIGKILL), "")
+    );
+}
+
+/// The signal that ends the wait is due on the host when the recall arrives.
+#[test]
+fn a_wait_keeps_its_own_signal_mask_when_a_move_meets_its_end() {
+    for (way, call) in ["ppoll", "pselect6", "epoll_pwait"].into_iter().enumerate() {
+        let (case, holds) = Holds::of(guest("masked_wait").argument(way.to_string()));
+        let running = Running::start(&case, Way::AmongThree);
+        let (pid, signalled) = (running.pid(), ["node2:", "obey", "Signal"]);
+        let send = |signal| kill(Pid::from_raw(pid), signal).expect("the command");
+        holds.await_events(&[&["home:", call, "begins"]]);
+        send(Signal::SIGUSR1);
+        holds.await_events(&[&signalled]);
+        let held = holds.at(&["home:", call, "ends"], || send(Signal::SIGUSR2));
+        holds.await_events(&[&signalled, &signalled]);
+        let mover = thread::spawn(move || migrate(&[&pid.to_string(), "3"]));
+        holds.await_events(&[&["node2:", "phase", "-> Stopping"]]);
+        drop(held);
+        mover.join().expect("migrate");
+        let outcome = running.finish();
+        let said = String::from_utf8_lossy(&outcome.stderr);
+        assert_eq!((outcome.status, &*said), (Status::Exited(0), ""), "{call}");
+    }
+}
+
+/// The kernel reports the youngest tracee first. Two helpers that are younger than the parent hold the tracer.
+#[test]
+fn a_child_that_ends_before_its_birth_is_reported_keeps_no_job_alive() {
+    let program = "\
+import os, signal
+helpers = [os.fork() or signal.pause() for _ in range(2)]
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+open('new', 'w').write('%d %d' % tuple(helpers)); os.rename('new', 'helpers')
+signal.sigwait([signal.SIGUSR1])
+os.waitpid(os.fork() or signal.pause(), 0)
+for helper in helpers: os.kill(helper, 9); os.waitpid(helper, 0)";
+    let (case, holds) = Holds::of(Case::new(["python3", "-BS", "-c", program]));
+    let running = Running::start(&case, Way::AtHome);
+    let (pid, file) = (running.pid(), running.work().join("helpers"));
+    let pids_in = |path: &Path| {
+        let text = std::fs::read_to_string(path).unwrap_or_default();
+        Vec::from_iter(text.split_whitespace().flat_map(str::parse::<i32>))
+    };
+    let send = |pid, signal| kill(Pid::from_raw(pid), signal).expect("a process of the job");
+    let await_state = |pid, state| {
+        let has_it = || Process::read(pid).is_some_and(|process| process.state == state);
+        wait_for(has_it, || format!("process {pid} is not in state {state}"));
+    };
+    wait_for(|| file.exists(), || "no helpers".to_owned());
+    running.await_call("python3", libc::SYS_rt_sigtimedwait);
+    let helpers = pids_in(&file);
+    let stop_of = |helper: i32| format!("stop {helper} Stopped(Signal");
+    let first = holds.at(&[&stop_of(helpers[0])], || {
+        send(helpers[0], Signal::SIGWINCH)
+    });
+    send(pid, Signal::SIGUSR1);
+    await_state(pid, 't');
+    let child = pids_in(format!("/proc/{pid}/task/{pid}/children").as_ref())[2];
+    send(child, Signal::SIGKILL);
+    send(helpers[1], Signal::SIGWINCH);
+    await_end_stop(child);
+    await_state(helpers[1], 't');
+    let second = holds.at(&[&stop_of(helpers[1])], || drop(first));
+    await_state(child, 'Z');
+    drop(second);
+    holds.await_events(&[
+        &[&format!("stop {child} Ended")],
+        &[&format!("stop {pid} Stopped(Fork")],
+    ]);
+    let outcome = running.finish();
+    assert_eq!(
+        (outcome.status, outcome.problems),
+        (Status::Exited(0), Vec::new())
+    );
+}
+
+/// Waits until a killed process has taken the signal, and has stopped at its end.
+fn await_end_stop(pid: i32) {
+    let status = || std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let is_at_end = |status: String| {
+        status.contains("tracing stop") && status.contains("SigPnd:\t0000000000000000")
+    };
+    wait_for(|| is_at_end(status()), status);
 }
 
 /// A thread that waits in the kernel for a page spins if a signal is pending, and would use up the quota of the thread that brings it.

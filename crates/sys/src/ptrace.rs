@@ -150,6 +150,11 @@ pub fn poll_stop(tid: i32) -> io::Result<Option<Stop>> {
     take_stop(tid, libc::WNOHANG)
 }
 
+/// Whether thread `tid` is a tracee of this thread that has not been reaped.
+pub fn is_tracee(tid: i32) -> bool {
+    wait_for_stop(tid, libc::WEXITED | libc::WNOHANG | libc::WNOWAIT).is_ok()
+}
+
 fn take_stop(tid: i32, flags: i32) -> io::Result<Option<Stop>> {
     let ending = || io::Error::from_raw_os_error(libc::ESRCH);
     // Its tracer may be keeping it at its end: then no wait would report that stop again.

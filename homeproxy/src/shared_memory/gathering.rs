@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use node::api::job::HOME_NODE;
 use reasons::Reason;
-use sys::ptrace;
 
 use super::trial::{Sample, Trial};
 use crate::inbox::Seen;
@@ -124,8 +123,7 @@ impl Trials {
             let text = format!(
                 "process {pid} has ended: its shared memory ({path}) is incomplete: {loss}"
             );
-            user_message::write(pid, &text);
-            return ptrace::kill_if_alive(pid);
+            return user_message::kill_because(pid, &text);
         }
         let Some(why) = own().find_map(|used| used.closed.as_ref()) else {
             self.refusals.remove(&pid);

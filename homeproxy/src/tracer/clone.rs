@@ -1,7 +1,7 @@
 //! Threads and processes that are born: fork(2), vfork(2), clone(2).
 //!
 //! The parent stops for the birth, and the child stops before its first instruction. Either stop
-//! may be reported first.
+//! may be reported first, and the child may even end before the parent's.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,7 +30,9 @@ impl Tracer {
         }
         protocol::fault_injection::point("trace-home")?;
         let thread = self.deputy_thread(parent).cloned();
+        let has_ended = !ptrace::is_tracee(child);
         match thread {
+            None if has_ended => return self.resume(parent, Resume::Run),
             Some(thread) if lock(&thread.newborn).is_none() => {
                 // Only an incorrect or hostile host causes this. The child would run the stub
                 // without a mailbox.
@@ -59,7 +61,10 @@ impl Tracer {
             }
         }
         self.inherit_tables(parent, child);
-        if self.early.remove(&child).is_some() {
+        if has_ended {
+            // A child of a deputy does not run before this stop, so it was killed.
+            self.ended(child, libc::SIGKILL);
+        } else if self.early.remove(&child).is_some() {
             self.start_newborn(child)?;
         } else if let Some(tracee) = self.tracees.get_mut(&child) {
             tracee.newborn = true;

@@ -202,11 +202,9 @@ impl Tracer {
                 if let Some(caller) = caller {
                     let filters = lock(&caller.deputy.filters).clone();
                     if let Err(error) = own_filters::restore(pid, &filters, true, None) {
-                        user_message::write(
-                            pid,
-                            &format!("process {pid} cannot run at home: {error}"),
-                        );
-                        return ptrace::kill(pid, libc::SIGKILL);
+                        let text = format!("process {pid} cannot run at home: {error}");
+                        user_message::kill_because(pid, &text);
+                        return Ok(());
                     }
                 }
                 if self.job.debuggers.checks_leaks(pid) {

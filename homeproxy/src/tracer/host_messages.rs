@@ -202,10 +202,8 @@ impl Tracer {
         if self.has_image(pid) {
             return self.bring_back(pid, reason);
         }
-        user_message::write(
-            pid,
-            &format!("process {pid} cannot run on its host: {reason}"),
-        );
-        ptrace::kill(pid, libc::SIGKILL)
+        let text = format!("process {pid} cannot run on its host: {reason}");
+        user_message::kill_because(pid, &text);
+        Ok(())
     }
 }

@@ -18,12 +18,15 @@ use crate::user_message;
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// Longest time in which a host that is not silent neither answers nor adds to its log.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest wait in all. Otherwise a hostile host could keep a process from ending, by adding to its log for ever.
+const FLUSH_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// The leader of such a deputy.
 pub(super) struct KilledGuest {
     deputy: Arc<Deputy>,
     /// Bytes of its first deferred write that it had made when it was killed.
     written: usize,
+    since: Instant,
     /// The length of its host's log, and since when that is so.
     progress: (u64, Instant),
     /// `None`: its host has answered.
@@ -50,6 +53,7 @@ impl Tracer {
             KilledGuest {
                 deputy,
                 written,
+                since: Instant::now(),
                 progress: (0, Instant::now()),
                 next_check: None,
             },
@@ -72,6 +76,7 @@ impl Tracer {
             killed.progress = (host.outbox.applied.count(), Instant::now());
         }
         let is_stuck = timeout::left(killed.progress.1, FLUSH_TIMEOUT).is_zero()
+            || timeout::left(killed.since, FLUSH_MAX).is_zero()
             || is_job_over && host.is_silent.load(SeqCst);
         if !is_stuck && !host.is_lost() {
             let check = Step::of(pid, move |tracer| tracer.check_flush(pid));

@@ -53,7 +53,11 @@ impl Tracer {
             self.observe_waits(*pid, usize::MAX);
             let elsewhere = Duration::from_nanos(self.job.accounts.elsewhere(*pid).total_ns());
             // ESRCH: killed meanwhile.
-            let _ = rlimits::enforce_at_home(*pid, *used, elsewhere);
+            if let Ok(Some(info)) = rlimits::enforce_at_home(*pid, *used, elsewhere)
+                && let Some(process) = self.processes.get_mut(*pid)
+            {
+                process.kept_details.insert(libc::SIGXCPU, info);
+            }
         }
         let next = Step::of(self.command, move |tracer| {
             tracer.sample(&now);

@@ -35,7 +35,7 @@ impl Tracer {
         kept.map_or(Ok(()), |kept| ptrace::set_signal_info(tid, &kept))
     }
 
-    /// Returns the original details of a signal, if it was deferred during a migration and sent again by the home proxy.
+    /// Returns the original details of a signal, if the home proxy has sent it in place of another sender.
     pub(super) fn take_kept_details(
         &mut self,
         pid: i32,

@@ -165,7 +165,7 @@ pub(super) struct Process {
     pub(super) tables: Tables,
     /// Callers to notify when its migration is over.
     pub(super) movers: Vec<Done>,
-    /// Details of signals that are deferred while it migrates, by signal.
+    /// Details of signals that the home proxy sends it, such as those that are deferred while it migrates, by signal.
     pub(super) kept_details: HashMap<i32, SignalInfo>,
 }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use sys::limits::{self, KINDS, Limit, Resource, UNLIMITED};
+use sys::ptrace::SignalInfo;
 
 use crate::process_state::cpu_time::CpuTime;
 use crate::schema::{Image, MemoryLimit};
@@ -98,13 +99,18 @@ pub fn follow_body(pid: i32, image: &Image) -> io::Result<()> {
 }
 
 /// Signals a process at home whose CPU time reaches its limit only with the part `elsewhere`, which this kernel has not counted: setrlimit(2).
+/// If it has got SIGXCPU, returns the details that the kernel would have given that.
 ///
 /// # Errors
 /// The process has ended, or belongs to another user.
-pub fn enforce_at_home(pid: i32, here: Duration, elsewhere: Duration) -> io::Result<()> {
+pub fn enforce_at_home(
+    pid: i32,
+    here: Duration,
+    elsewhere: Duration,
+) -> io::Result<Option<SignalInfo>> {
     let seconds = (here + elsewhere).as_secs();
     if seconds == here.as_secs() {
-        return Ok(());
+        return Ok(None);
     }
     let Limit { soft, hard } = limits::get(pid, limits::RLIMIT_CPU)?;
     if seconds >= hard {
@@ -119,8 +125,12 @@ pub fn enforce_at_home(pid: i32, here: Duration, elsewhere: Duration) -> io::Res
             },
         )?;
         kill(Pid::from_raw(pid), Signal::SIGXCPU)?;
+        let mut info: SignalInfo = [0; _];
+        info[..4].copy_from_slice(&libc::SIGXCPU.to_ne_bytes());
+        info[8..12].copy_from_slice(&libc::SI_KERNEL.to_ne_bytes());
+        return Ok(Some(info));
     }
-    Ok(())
+    Ok(None)
 }
 
 /// Raises the limits that apply at home as far as this node permits, for process `pid`, from which

@@ -15,7 +15,6 @@ use image::postcopy::fault_handler::Filler;
 use paging::{Halves, PagesError};
 use protocol::messages::pages::{Opening, Which};
 use protocol::{Kind, LaneError};
-use sys::ptrace;
 use sys::thread::{SMALL_STACK_BYTES, lock};
 
 use crate::hosts::host::Host;
@@ -227,8 +226,7 @@ fn kill_all(arrival: &Arrival, why: String) -> Result<(), String> {
     let pids = lock(&arrival.pids);
     for pid in pids.iter() {
         let text = format!("process {pid} ends: its memory has not arrived at home: {why}");
-        user_message::write(*pid, &text);
-        ptrace::kill_if_alive(*pid);
+        user_message::kill_because(*pid, &text);
     }
     tracing::debug!("{arrival:?}: {why}, lost {pids:?}");
     Err(why)

@@ -26,15 +26,17 @@ pub(crate) struct Bound {
 }
 
 impl Bound {
-    /// Returns that of a process that has come home for `reason` now, and for `before` the last
+    /// Returns that of a process that has come home for `reason` now, in a move that `took` so long, and for `before` the last
     /// time.
-    pub(crate) fn now(reason: Reason, before: Option<&Bound>) -> Bound {
+    pub(crate) fn now(reason: Reason, took: Duration, before: Option<&Bound>) -> Bound {
         let now = Instant::now();
         let last = before.and_then(|before| Some((before.until?, before.stay)));
         let stay = match last {
-            Some((until, stay)) if now < until + stay * SOON => (stay * 2).min(STAY_MAX),
+            Some((until, stay)) if now < until + stay * SOON => stay * 2,
             _ => STAY_MIN,
         };
+        // As long as the way there and back: otherwise a large process would do nothing but move, and never seem to return soon.
+        let stay = stay.max(took * 2).min(STAY_MAX);
         let lasts = matches!(&reason, Reason::Called(call) if call.is_for_good())
             || matches!(reason, Reason::HostLimit(_));
         Bound {
@@ -65,16 +67,35 @@ mod tests {
     #[test]
     fn a_process_that_returns_soon_stays_longer() {
         let reason = || Reason::Called(HomeCall::named("io_uring_setup"));
-        let mut bound = Bound::now(reason(), None);
+        let mut bound = Bound::now(reason(), Duration::ZERO, None);
         assert!(bound.holds() && bound.rests().is_some_and(|left| left <= 1.0));
         for stay in [2, 4, 8, 16, 32, 64, 128, 256, 300, 300] {
-            bound = Bound::now(reason(), Some(&bound));
+            bound = Bound::now(reason(), Duration::ZERO, Some(&bound));
             assert_eq!(bound.stay, Duration::from_secs(stay));
         }
         bound.until = Instant::now().checked_sub(STAY_MAX * SOON);
         assert!(!bound.holds());
-        assert_eq!(Bound::now(reason(), Some(&bound)).stay, STAY_MIN);
-        let lasting = Bound::now(Reason::Called(HomeCall::named("iopl").for_good()), None);
+        assert_eq!(
+            Bound::now(reason(), Duration::ZERO, Some(&bound)).stay,
+            STAY_MIN
+        );
+        let lasting = Bound::now(
+            Reason::Called(HomeCall::named("iopl").for_good()),
+            Duration::ZERO,
+            None,
+        );
         assert!(lasting.holds() && lasting.rests().is_none());
+    }
+
+    #[test]
+    fn a_process_whose_moves_are_slow_stays_as_long_as_they_take() {
+        let (reason, took) = (
+            || Reason::Called(HomeCall::named("clone")),
+            Duration::from_secs(15),
+        );
+        let mut bound = Bound::now(reason(), took, None);
+        assert_eq!(bound.stay, 2 * took);
+        bound.until = Instant::now().checked_sub(2 * took);
+        assert_eq!(Bound::now(reason(), took, Some(&bound)).stay, 4 * took);
     }
 }

@@ -271,13 +271,9 @@ impl Tracer {
             sys::vm::write(pid, *at, bytes).ok() == Some(bytes.len())
         };
         if !returned.patches.iter().all(patch) {
-            user_message::write(
-                pid,
-                &format!(
-                    "process {pid} is lost: the result of its last call cannot be given to it"
-                ),
-            );
-            ptrace::kill_if_alive(pid);
+            let text =
+                format!("process {pid} is lost: the result of its last call cannot be given to it");
+            user_message::kill_because(pid, &text);
         }
         let recall = self.processes.recall_mut(pid);
         let offer = recall.and_then(|recall| recall.offer.take());
@@ -349,7 +345,8 @@ impl Tracer {
         if let Some(process) = self.processes.get_mut(pid) {
             process.left = Some(from.number);
             if recall.purpose.binds {
-                let bound = Bound::now(recall.purpose.reason.clone(), process.bound.as_ref());
+                let took = recall.asked.map(|at| at.elapsed()).unwrap_or_default();
+                let bound = Bound::now(recall.purpose.reason.clone(), took, process.bound.as_ref());
                 process.bound = Some(bound);
             }
         }

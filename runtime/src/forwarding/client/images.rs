@@ -84,6 +84,7 @@ impl CallLane {
             sender.send_packed(Kind::Return, request)?;
         }
         crash_point("amid-image");
+        recorder::event!("send the pages of {}", image.pid);
         let mut source = Source::new(outer.raw(), &image.pages);
         let io = |source| LaneError::Io {
             doing: "read the pages of a process",

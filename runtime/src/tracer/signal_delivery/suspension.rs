@@ -88,35 +88,20 @@ impl Suspensions {
         Ok(Some(Unfinished::suspension(temporary.mask)))
     }
 
-    /// Ends the suspension of a stopped thread for a signal: its own call is interrupted by that.
+    /// Ends the suspension of a stopped thread, which is then interrupted in its own call. Were it put before that, it would lose the
+    /// call's mask.
     pub(in crate::tracer) fn end(&mut self, outer: HostTid) -> Result<()> {
         let Some(own) = self.0.remove(&outer) else {
             return Ok(());
         };
         outer.change_registers(|regs| {
             if (regs.orig_rax as i64) < 0 && regs.rax == libc::SYS_rt_sigsuspend as u64 {
-                // The thread's own mask lets the signal through, too, so that it never began to wait.
+                // The thread never began to wait: it is moved, or its own mask lets the signal through, too.
                 regs.rip += 2;
                 regs.rax = ERESTARTNOHAND as u64;
             }
             (regs.orig_rax, regs.rdi, regs.rsi) = (own.nr, own.rdi, own.rsi);
         })
-    }
-
-    /// Ends it for a move: the thread repeats its own call. Returns whether it was suspended.
-    pub(in crate::tracer) fn undo(&mut self, outer: HostTid) -> Result<bool> {
-        let Some(own) = self.0.remove(&outer) else {
-            return Ok(false);
-        };
-        outer.change_registers(|regs| {
-            match (regs.orig_rax as i64) < 0 {
-                // The thread is stopped before the call that replaces its own.
-                true => regs.rax = own.nr,
-                false => regs.orig_rax = own.nr,
-            }
-            (regs.rdi, regs.rsi) = (own.rdi, own.rsi);
-        })?;
-        Ok(true)
     }
 
     /// Finds the threads that sleep in their suspension, which a pending signal would have ended. The caller has to stop them.

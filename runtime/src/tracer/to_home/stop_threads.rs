@@ -51,7 +51,8 @@ impl Tracer {
             leaving.waits.remove(&outer);
             return Ok(false);
         }
-        let was_suspended = self.suspensions.undo(outer)?;
+        let was_suspended = self.suspensions.has(outer);
+        self.suspensions.end(outer)?;
         // A signal may have ended that call meanwhile.
         let remembered = thread.call.take_unfinished();
         let known = unfinished

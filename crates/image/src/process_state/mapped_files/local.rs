@@ -24,10 +24,13 @@ const IDLE_FILES_MAX: usize = 1024;
 /// Inode and name of a file of this node, as maps shows them.
 type Shown = (u64, String);
 
-fn shown(file: &File) -> io::Result<Shown> {
+fn name_of(file: &File) -> io::Result<String> {
     let name = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
-    let inode = maps::mapped_inode(file.as_fd())?.inode;
-    Ok((inode, name.to_string_lossy().into_owned()))
+    Ok(name.to_string_lossy().into_owned())
+}
+
+fn shown(file: &File) -> io::Result<Shown> {
+    Ok((maps::mapped_inode(file.as_fd())?.inode, name_of(file)?))
 }
 
 /// Opens a copy for reading only: otherwise mprotect(2) would let a guest write what all of them map.
@@ -374,7 +377,15 @@ impl LocalFiles {
         const NAMELESS: &str = " (deleted)";
         let state = lock(&self.state);
         let of = |name: &str| state.homes.get(&(inode, name.to_owned())).cloned();
-        of(name).or_else(|| of(name.strip_suffix(NAMELESS)?))
+        // The node's own file may have been renamed, as by the guest itself where it shares a file system with home.
+        let renamed = || {
+            let mut same = state.open.values().filter(|local| local.shown.0 == inode);
+            let local = same.find(|local| name_of(&local.file).is_ok_and(|now| now == name))?;
+            of(&local.shown.1)
+        };
+        of(name)
+            .or_else(|| of(name.strip_suffix(NAMELESS)?))
+            .or_else(renamed)
     }
 }
 
