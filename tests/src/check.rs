@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use crate::case::AtHome;
+use crate::moves::Moves;
+use crate::run::Attempt;
 use crate::way::Claim;
 use crate::{Case, Outcome, Running, Way};
 
@@ -39,24 +41,25 @@ pub(crate) fn compare(way: Way, case: &Case) -> Result<(), String> {
         return Ok(());
     }
     let has_timer = way.claim() == Claim::LosesHost || line.iter().any(|word| word == "--shuffle");
-    let (mut haste, mut attempts) = (1, if has_timer { ATTEMPTS_MAX } else { 1 });
+    let (mut attempt, mut attempts) = (Attempt::FIRST, if has_timer { ATTEMPTS_MAX } else { 1 });
     loop {
         attempts -= 1;
-        let running = Running::start_hasty(case, way, haste);
-        let (line, outcome) = (running.line.clone(), running.finish());
+        let running = Running::attempt(case, way, attempt);
+        let (line, outcome) = (running.line.clone(), running.outcome());
         let fail =
             |problems: &[String]| Err(format!("{way:?}, {}", report(&line, problems, &outcome)));
         let is_exposed = way == Way::Dying
             && String::from_utf8_lossy(&outcome.stderr).contains("since it was exposed");
         // What the other processes make of the end of an exposed one is up to them.
         let unproved = if is_exposed {
+            attempt.loses_one_host = true;
             Some("an exposed process has ended with its host".to_owned())
         } else {
             let problems = differences(&native, &outcome);
             if !problems.is_empty() {
                 return fail(&problems);
             }
-            haste *= 2;
+            attempt.haste *= 2;
             unproved(way.claim(), case.at_home, &outcome)
         };
         match unproved.filter(|_| case.at_home != AtHome::All) {
@@ -69,8 +72,10 @@ pub(crate) fn compare(way: Way, case: &Case) -> Result<(), String> {
 
 /// Returns why a run does not show what its way claims.
 fn unproved(claim: Claim, at_home: AtHome, outcome: &Outcome) -> Option<String> {
-    let moves = &outcome.moves;
+    let none = Moves::default();
+    let moves = outcome.moves.as_ref().unwrap_or(&none);
     Some(match claim {
+        Claim::Leaves if !moves.has_left => "no process has left home".to_owned(),
         Claim::Leaves if at_home < AtHome::Returning && moves.command_at_home.is_some() => {
             format!("the command has come home: {:?}", moves.command_at_home)
         }

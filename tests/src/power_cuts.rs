@@ -6,6 +6,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::processes::{self, Process};
+use crate::run::Attempt;
 use crate::{Random, Way};
 
 pub(crate) struct PowerCuts {
@@ -13,21 +14,23 @@ pub(crate) struct PowerCuts {
     /// Longest time between two attempts.
     interval_max_us: u64,
     random: Random,
+    strikes_once: bool,
     pub(crate) has_struck: bool,
 }
 
 impl PowerCuts {
     /// The moments differ with the seed; which work they meet depends on the machine's speed in any case.
-    pub(crate) fn of(way: Way, haste: u64) -> Option<PowerCuts> {
+    pub(crate) fn of(way: Way, attempt: Attempt) -> Option<PowerCuts> {
         let interval_max_us = match way {
             Way::Dying => 400_000,
             Way::DyingOften => 80_000,
             _ => return None,
-        } / haste
+        } / attempt.haste
             + 1;
         let mut cuts = PowerCuts {
             next: Instant::now(),
             interval_max_us,
+            strikes_once: attempt.loses_one_host,
             has_struck: false,
             random: Random::new(crate::random::next_seed()),
         };
@@ -42,7 +45,7 @@ impl PowerCuts {
 
     /// Kills a runtime that has guests, if it is time.
     pub(crate) fn strike(&mut self) {
-        if Instant::now() < self.next {
+        if Instant::now() < self.next || self.strikes_once && self.has_struck {
             return;
         }
         let all = processes::descendants();

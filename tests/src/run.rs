@@ -60,7 +60,7 @@ pub struct Outcome {
     pub files: BTreeMap<String, String>,
     /// Failures outside the program: a time limit, processes or mounts left behind.
     pub problems: Vec<String>,
-    pub(crate) moves: Moves,
+    pub(crate) moves: Option<Moves>,
     pub(crate) has_lost_host: bool,
 }
 
@@ -111,6 +111,22 @@ impl Captured {
     }
 }
 
+/// How a run differs from the earlier ones of its case, which have proved nothing.
+#[derive(Clone, Copy)]
+pub(crate) struct Attempt {
+    /// Moves by a timer, and power cuts, are so many times as frequent.
+    pub(crate) haste: u64,
+    /// Only one host loses power: each further one may meet an exposed process.
+    pub(crate) loses_one_host: bool,
+}
+
+impl Attempt {
+    pub(crate) const FIRST: Attempt = Attempt {
+        haste: 1,
+        loses_one_host: false,
+    };
+}
+
 /// A run that goes on. When dropped, everything it has started is killed.
 pub struct Running {
     child: Child,
@@ -139,11 +155,11 @@ impl Running {
     /// If it cannot be started.
     #[must_use]
     pub fn start(case: &Case, way: Way) -> Running {
-        Running::start_hasty(case, way, 1)
+        Running::attempt(case, way, Attempt::FIRST)
     }
 
-    /// As [`Running::start`], with moves by a timer and power cuts `haste` times as often.
-    pub(crate) fn start_hasty(case: &Case, way: Way, haste: u64) -> Running {
+    /// As [`Running::start`], for one of several attempts.
+    pub(crate) fn attempt(case: &Case, way: Way, attempt: Attempt) -> Running {
         let statistics =
             (way.claim() != Claim::Nothing && case.at_home != AtHome::All).then(Statistics::new);
         let mut line = case.command_line(way, statistics.as_ref().map(Statistics::option));
@@ -152,7 +168,15 @@ impl Running {
                 .to_string_lossy()
                 .parse()
                 .expect("milliseconds");
-            line[at + 1] = interval.div_ceil(haste).to_string().into();
+            line[at + 1] = interval.div_ceil(attempt.haste).to_string().into();
+            // No timer may meet a program that is on a host only for its first few calls.
+            if attempt.haste >= interval
+                && !line
+                    .iter()
+                    .any(|word| word.as_encoded_bytes().starts_with(b"--move-at"))
+            {
+                line.insert(at, "--move-at=1".into());
+            }
         }
         let turn = turn();
         set_child_subreaper(true).expect("a subreaper: Linux 3.4 or newer");
@@ -219,7 +243,7 @@ impl Running {
             terminal = None;
         }
         Running {
-            power_cuts: PowerCuts::of(way, haste),
+            power_cuts: PowerCuts::of(way, attempt),
             statistics,
             line: line.clone(),
             child,
@@ -324,7 +348,23 @@ impl Running {
     /// # Panics
     /// If its status cannot be had, or if it was to run elsewhere and no process has left home.
     #[must_use]
-    pub fn finish(mut self) -> Outcome {
+    pub fn finish(self) -> Outcome {
+        let outcome = self.outcome();
+        let said =
+            String::from_utf8_lossy(&[&outcome.stderr[..], &outcome.stdout].concat()).into_owned();
+        // A shell has these statuses, too, when it has run.
+        let is_not_found =
+            matches!(outcome.status, Status::Exited(126 | 127)) && said.starts_with("mosexec: ");
+        assert!(
+            is_not_found || outcome.moves.as_ref().is_none_or(|moves| moves.has_left),
+            "no process has left home: {:?}\n{said}",
+            outcome.moves
+        );
+        outcome
+    }
+
+    /// As [`Running::finish`], wherever its processes have been.
+    pub(crate) fn outcome(mut self) -> Outcome {
         let mut problems = Vec::new();
         // The run: its first process and every holder of its output.
         while !(self.take_status() && self.stdout.at_end() && self.stderr.at_end()) {
@@ -345,15 +385,8 @@ impl Running {
             self.status = self.child.wait().ok().map(Status::from);
         }
         self.see_what_is_left(&mut problems);
-        let is_not_found = matches!(self.status, Some(Status::Exited(126 | 127)));
-        let moves = self.statistics.as_ref().and_then(Statistics::moves);
-        assert!(
-            is_not_found || moves.as_ref().is_none_or(|moves| moves.has_left),
-            "no process has left home: {moves:?}\n{}",
-            self.captured()
-        );
         Outcome {
-            moves: moves.unwrap_or_default(),
+            moves: self.statistics.as_ref().and_then(Statistics::moves),
             has_lost_host: self.power_cuts.as_ref().is_some_and(|cuts| cuts.has_struck),
             status: self.status.expect("the status of one's own child"),
             stdout: self.stdout.bytes(),

@@ -56,9 +56,9 @@ fn a_new_program_starts_elsewhere_while_its_first_run_still_computes() {
         2,
         "speed = 1\n[guests]\ncpus = [0]\n[balance]\nmigrate = false",
     );
-    // None of them ends before one has been placed, so the daemon learns nothing.
+    // None of them ends before one has been placed, so the daemon learns nothing. One that mostly made calls would stay at home.
     let script = r#"
-        echo 'until [ -e end ]; do :; done' > computes
+        echo 'until [ -e end ]; do for ((i = 0; i < 20000; i++)); do :; done; done' > computes
         taskset -c 0 mosexec -v --best -- sh -c 'for i in 1 2 3 4 5 6; do bash computes & done; wait' 2> log &
         until grep -q 'bash.*is placed on n2' log; do sleep 0.05; done
         touch end; wait $!"#;

@@ -11,10 +11,11 @@ fn moves_under(suite: InSuite, settings: &str) {
         eprintln!("NOT RUN: settings of a node need root");
         return;
     }
+    // Without the last `exit` the program would become process 1, which stays at home.
     let around = format!(
         "exec unshare --mount --pid --fork --mount-proc bash -c '\n\
              {{ {settings}; }} > /dev/null || exit 99\n\
-             \"$@\"' bash \"$@\""
+             \"$@\"; exit' bash \"$@\""
     );
     let work = "import subprocess, time\n\
                 for n in range(20): time.sleep(0.02)\n\

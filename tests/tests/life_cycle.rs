@@ -69,7 +69,9 @@ const THREAD_EXIT: [&str; 3] = ["home:", "order", "ThreadExited"];
 
 #[test]
 fn an_image_waits_for_the_exit_of_a_thread_that_it_has_overtaken() {
-    let guest = Guest::start("thread");
+    // Without a pre-copy, whose messages would wait behind the one that is held.
+    let case = guest("life_cycle").argument("thread");
+    let guest = Guest::of(case.option("--later-min=999999999999"));
     let held = guest.holds.at(&THREAD_EXIT, || guest.tell("exit"));
     let migration = guest.migrate("home");
     guest.holds.await_events(&[&["home:", "obey Return"]]);
