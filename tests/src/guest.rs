@@ -15,7 +15,7 @@ const NEED_HOME: &[(&str, &str)] = &[
         "mlockall exceeds the host's limit",
     ),
     (
-        "mmap_changes mmap_file",
+        "mmap_changes mmap_file mmap_large",
         "they write files that they have mapped",
     ),
     (
