@@ -223,13 +223,16 @@ pub fn explain(pid: i32) -> anyhow::Result<String> {
     let row = row.with_context(|| format!("process {pid} has ended, or is a thread"))?;
     let mut lines = vec![paragraph(&row)];
     if !row.process.moving && row.process.why.is_none() {
-        lines.extend(policy(pid).iter().flat_map(|decision| verdict(decision)));
+        let described =
+            Client::of_process(pid).and_then(|job| job.within(JOB_TIMEOUT).describe(pid));
+        let decision = described.ok().and_then(|it| it.decision);
+        lines.extend(decision.iter().flat_map(|decision| verdict(decision)));
     }
     let lines: Vec<String> = lines.iter().map(|line| job::shown(line)).collect();
     Ok(lines.join("\n"))
 }
 
-/// Puts a decision of the node daemon in sentences: the reason, then its figures.
+/// Puts a decision of the scheduler in sentences: the reason, then its figures.
 pub(crate) fn verdict(decision: &str) -> impl Iterator<Item = String> {
     let (reason, figures) = reason::split(decision);
     let figures = figures.map(|figures| format!("Figures: {figures}."));
@@ -244,18 +247,6 @@ pub(crate) fn ask_daemon<T>(
 ) -> Option<T> {
     let client = daemon::Client::of_job(own).and_then(|client| client.within(DAEMON_TIMEOUT));
     client.and_then(question).ok()
-}
-
-/// The node daemon's decision for the process, if a daemon looks after it.
-pub(crate) fn policy(pid: i32) -> Option<String> {
-    let listing = Client::of_process(pid).and_then(|job| job.within(JOB_TIMEOUT).list());
-    let own = listing.ok().and_then(|listing| listing.daemon);
-    match ask_daemon(own.as_deref(), |client| {
-        client.ask(&daemon::Request::Why { pid })
-    })? {
-        daemon::Reply::Why(decision) => decision,
-        _ => None,
-    }
 }
 
 /// Says in words where a process is, and why it stays there or may move.

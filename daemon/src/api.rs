@@ -20,10 +20,7 @@ use node::api::server::{Serving, serve_each};
 use node::release::NOT_UNDERSTOOD;
 use sys::thread::lock;
 
-use crate::balancing::balancer;
-use crate::balancing::node_permissions;
-use crate::balancing::placement;
-use crate::balancing::program_profiles;
+use crate::balancing::{grants, node_permissions, offers, program_profiles};
 use crate::hosting::expel;
 use crate::hosting::guests;
 use crate::membership::members::Membership;
@@ -237,12 +234,11 @@ fn check(request: &Request, user: u32) -> anyhow::Result<()> {
         | Request::Examine
         | Request::Guests
         | Request::Start { .. }
-        | Request::Place { .. }
+        | Request::Claim { .. }
         | Request::Cores { .. }
-        | Request::Why { .. }
         | Request::FindRuntime { .. }
         | Request::Recovered { .. }
-        | Request::Ran { .. } => Ok(()),
+        | Request::Report { .. } => Ok(()),
         _ => bail!("user {user} may not do this: ask root"),
     }
 }
@@ -291,26 +287,22 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
         Request::Examine => Ok(Reply::Examined(examine::all(daemon))),
         Request::Invite { seconds } => invite(daemon, seconds, false),
         Request::InviteHost { seconds } => invite(daemon, seconds, true),
-        Request::Place {
-            executable,
-            arguments,
+        Request::Cores {
             nodes,
             confined,
-            context,
+            asker,
         } => {
             let allowed = node_permissions::nodes(daemon, user, confined, nodes.as_deref());
-            Ok(placement::place(
-                daemon,
-                &executable,
-                &arguments,
-                allowed,
-                &context,
-            ))
+            Ok(Reply::Cores(match asker {
+                Some(asker) => offers::to_job(daemon, user, &asker, allowed.as_deref()),
+                None => offers::cores(daemon, None, allowed.as_deref()),
+            }))
         }
-        Request::Cores { nodes, confined } => {
-            let allowed = node_permissions::nodes(daemon, user, confined, nodes.as_deref());
-            Ok(Reply::Cores(placement::cores(daemon, allowed.as_deref())))
-        }
+        Request::Claim {
+            job,
+            version,
+            claims,
+        } => grants::grant(daemon, (user, job), version, &claims).map(Reply::Claimed),
         Request::LogIn => {
             if let Purpose::SshHome(hosts) = &daemon.purpose {
                 hosts.log_in();
@@ -331,11 +323,8 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
         Request::FindRuntime { node, pid } => {
             Ok(Reply::Found(peers::find_runtime(daemon, &node, pid)))
         }
-        Request::Why { pid } => Ok(Reply::Why(
-            balancer::explain(daemon, pid).filter(|_| balancer::owner(pid).is_some_and(may_see)),
-        )),
-        Request::Ran { runs } => {
-            program_profiles::learn(daemon, &runs);
+        Request::Report { job, report } => {
+            grants::hear(daemon, (user, job), &report);
             Ok(Reply::Done)
         }
         Request::Recovered { pid, node, lost_ms } => {

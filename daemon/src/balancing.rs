@@ -1,12 +1,12 @@
-//! Where programs start and which processes move: the samples, and the orders.
+//! The daemon's part in scheduling: it publishes offers, grants what jobs choose, and evicts.
 
-pub(crate) mod balancer;
-pub(crate) mod core_demand;
+pub(crate) mod evictor;
+pub(crate) mod grants;
 pub(crate) mod measure;
-mod moves_of_jobs;
 pub(crate) mod node_permissions;
+pub(crate) mod offers;
+pub(crate) mod other_moves;
 pub(crate) mod own_load;
 mod pace;
-pub(crate) mod placement;
-pub(crate) mod process_samples;
+pub(crate) mod processes;
 pub(crate) mod program_profiles;

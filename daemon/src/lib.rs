@@ -41,9 +41,9 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail, ensure};
+use cluster::learned::Learned;
 use cluster::link_table::LinkTable;
 use cluster::load::NodeId;
-use cluster::program::Learned;
 use cluster::random::Random;
 use node::api::daemon::Event;
 use protocol::Secret;
@@ -51,7 +51,7 @@ use rand::Rng;
 use sys::thread::lock;
 use tokio::sync::Notify;
 
-use crate::balancing::process_samples::Looked;
+use crate::balancing::processes::Looked;
 use crate::balancing::program_profiles::Keeper;
 use crate::config::Config;
 use crate::holders::Holders;
@@ -98,6 +98,13 @@ fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<
         .block_on(work)
 }
 
+/// A generator of random numbers that differ between daemons.
+fn random() -> anyhow::Result<Random> {
+    let mut seed = [0; 8];
+    seed.copy_from_slice(&protocol::transport::key_bytes::random_bytes()?[..8]);
+    Ok(Random::new(u64::from_le_bytes(seed)))
+}
+
 /// State shared by the threads of a daemon.
 struct Daemon {
     config: Config,
@@ -140,8 +147,9 @@ struct Daemon {
     names: crate::balancing::node_permissions::Names,
     /// Latest samples of this node's processes.
     looked: Mutex<HashMap<i32, Looked>>,
-    /// Demand of this node's processes for cores, here and on other nodes.
-    demand: Mutex<crate::balancing::core_demand::CoreDemand>,
+    /// The cores that this node's jobs hold, here and on other nodes.
+    ledger: Mutex<cluster::grants::Ledger>,
+    other_moves: Mutex<crate::balancing::other_moves::OtherMoves>,
     /// Measurements of the links to other nodes.
     links: Mutex<LinkTable>,
     /// The beginning of time for decisions.
@@ -193,7 +201,7 @@ impl Daemon {
             runtimes: Mutex::default(),
             events: Mutex::default(),
             fast_clocks: Mutex::default(),
-            instance: crate::balancing::placement::random()?.next_u64(),
+            instance: random()?.next_u64(),
             knocks: Mutex::default(),
             closed: AtomicBool::new(false),
             asleep: AtomicBool::new(false),
@@ -205,7 +213,7 @@ impl Daemon {
             leaves: AtomicBool::new(false),
             keeper: Mutex::new(Keeper::new(&learned)),
             learned: Mutex::new(learned),
-            random: Mutex::new(crate::balancing::placement::random()?),
+            random: Mutex::new(random()?),
             counters: Counters::default(),
             web: config
                 .web
@@ -213,7 +221,8 @@ impl Daemon {
                 .transpose()?,
             names: Mutex::default(),
             looked: Mutex::default(),
-            demand: Mutex::default(),
+            ledger: Mutex::default(),
+            other_moves: Mutex::default(),
             links: Mutex::default(),
             began: Instant::now(),
             list_changed: Notify::new(),
@@ -238,7 +247,7 @@ impl Daemon {
         started.map(drop).context("start a thread")
     }
 
-    /// Starts the threads that place and move this node's processes.
+    /// Starts the threads that watch this node's processes and links.
     fn start_balancing(self: &Arc<Self>) -> anyhow::Result<()> {
         let config = &self.config;
         // Sample the processes even if none may be moved: for metrics, the web page, and because their memory counts
@@ -248,7 +257,7 @@ impl Daemon {
             || config.web.is_some()
             || config.memory.is_some()
         {
-            self.spawn("moving", crate::balancing::balancer::run)?;
+            self.spawn("moving", crate::balancing::evictor::run)?;
         }
         self.spawn("link-probes", crate::network::link_probes::run)?;
         self.spawn("learning", crate::balancing::program_profiles::run)

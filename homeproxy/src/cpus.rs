@@ -122,6 +122,16 @@ impl Cpus {
             && lock(&self.state).wide.contains_key(&deputy.pid)
     }
 
+    /// Whether the wide program of process `pid`, or a fork of it, has asked about its CPUs.
+    pub(crate) fn has_counted(&self, pid: i32) -> bool {
+        lock(&self.state).wide.get(&pid).is_some_and(Counted::get)
+    }
+
+    /// Whether thread `tid` is pinned to CPUs of the named host.
+    pub(crate) fn is_pinned(&self, tid: i32) -> bool {
+        lock(&self.state).pins.contains_key(&tid)
+    }
+
     /// Notes that a guest asks about its CPUs. Returns those of its host if it is wide.
     fn count<'a>(&self, deputy: &'a Deputy) -> Option<&'a HostCpus> {
         self.is_wide(deputy).then_some(())?;

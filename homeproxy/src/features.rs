@@ -97,6 +97,11 @@ impl Features {
         }
     }
 
+    /// The command is about to begin.
+    pub(crate) fn begin(&self) {
+        self.placement.begin();
+    }
+
     /// The job is over.
     pub(crate) fn finish(self) {
         self.placement.finish();
@@ -107,7 +112,7 @@ impl Features {
             Question::Program(program) => match self.checkpoints.take_restart() {
                 Some(restart) => {
                     // The slots have to know the first process before it forks the others.
-                    self.placement.note_program(program.pid(), false);
+                    self.placement.note_restart(program.pid());
                     let pids = self.checkpoints.restart(core, program, restart);
                     self.placement.send_to_job_node(core, &pids);
                 }
@@ -158,12 +163,14 @@ impl Features {
 
     fn serve(&mut self, core: &mut Core, request: Request) {
         match request {
-            Request::Offers {
-                offers,
-                terms,
-                cores,
-                expected,
-            } => self.placement.offered(&offers, terms, cores, expected),
+            Request::Offers(offered) => self.placement.offered(*offered),
+            // These fail if the tool is gone.
+            Request::Best { pid, done } => {
+                _ = self.placement.best(core, pid).map(|it| done.send(it))
+            }
+            Request::Explain { pid, done } => {
+                _ = self.placement.explain(core, pid).map(|it| done.send(it))
+            }
             Request::HostSilent {
                 host,
                 unheard,
@@ -172,8 +179,12 @@ impl Features {
             Request::NodeBack { node } => self.placement.regain_node(node),
             Request::Tokens => self.placement.distribute_tokens(),
             Request::Prepared { node, executable } => self.placement.prepared(node, executable),
-            Request::TemplatesSent { pool } => self.placement.templates_sent(pool),
-            Request::Replacement { host } => self.placement.replace_node(core, &host),
+            Request::MovesPrepared {
+                batch,
+                pids,
+                answer,
+            } => self.placement.moves_prepared(batch, &pids, answer),
+            Request::Replacement { host } => self.placement.replace_node(&host),
             Request::SplitPool { worker, done } => self.placement.split_pool(core, worker, &done),
             Request::Snapshot { tid, request } => self.snapshots.take_for_call(core, tid, request),
             Request::PagesStaged => self.snapshots.settle_stages(core),

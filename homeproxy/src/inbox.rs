@@ -6,8 +6,10 @@ use std::sync::mpsc::{Receiver, Sender};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use cluster::grants::Answer;
+use cluster::learned::Entry;
+use cluster::nodes::{Offer, Terms};
 use cluster::program::Executable;
-use cluster::slots::{Offer, Terms};
 use image::Image;
 use node::api::job::Sharers;
 use protocol::messages::control::ToHome;
@@ -98,20 +100,21 @@ pub(crate) enum Request {
     /// The node of a lost host answers again.
     NodeBack { node: u32 },
     /// What the nodes offer the job now.
-    Offers {
-        offers: Vec<Offer>,
-        terms: Terms,
-        /// Those of each node that counts for `--jobs`, by its number.
-        cores: std::collections::BTreeMap<u32, u32>,
-        /// Those of the ssh hosts that are about to join.
-        expected: u32,
-    },
+    Offers(Box<Offered>),
+    /// On which node does a process finish soonest?
+    Best { pid: i32, done: Sender<u32> },
+    /// What does the scheduler decide for a process?
+    Explain { pid: i32, done: Sender<String> },
     /// A jobserver has taken tokens back.
     Tokens,
     /// A node has been prepared for an executable, unless its host has failed to start.
     Prepared { node: u32, executable: Executable },
-    /// The next hosts of a pool have what its workers have in common.
-    TemplatesSent { pool: u64 },
+    /// The node daemon has given this `answer` for some moves of a batch. If they are granted, their hosts have what goes ahead.
+    MovesPrepared {
+        batch: u64,
+        pids: Vec<i32>,
+        answer: Answer,
+    },
     /// A guest is about to map memory that its parent has mapped at home.
     SplitPool { worker: i32, done: Done },
     /// This call waits for a snapshot of its process.
@@ -132,12 +135,27 @@ pub(crate) enum Request {
     Replacement { host: Arc<Host> },
 }
 
+/// What the nodes offer the job.
+#[derive(Debug, Default)]
+pub(crate) struct Offered {
+    pub(crate) offers: Vec<Offer>,
+    /// Names them in a claim.
+    pub(crate) version: u64,
+    pub(crate) terms: Terms,
+    /// What earlier jobs have learned, unless the job knows that.
+    pub(crate) learned: Vec<Entry>,
+    /// The cores of each node that counts for `--jobs`, by its number.
+    pub(crate) cores: std::collections::BTreeMap<u32, u32>,
+    /// Those of the ssh hosts that are about to join.
+    pub(crate) expected: u32,
+}
+
 impl Order {
     /// Whether it comes every second, and would fill the flight recorder.
     pub(crate) fn is_routine(&self) -> bool {
         matches!(
             self,
-            Order::Feature(Request::List { .. } | Request::Offers { .. } | Request::Tokens)
+            Order::Feature(Request::List { .. } | Request::Offers(_) | Request::Tokens)
         )
     }
 }
@@ -234,7 +252,9 @@ pub(crate) struct Seen {
     pub(crate) sharing: Option<String>,
     /// Whether it has been too slow apart from them lately.
     pub(crate) is_tied: bool,
-    /// The node on which the job has a much better slot for it.
+    /// The cores that it holds.
+    pub(crate) cores: f64,
+    /// The node to which the job is about to move it.
     pub(crate) better: Option<u32>,
     /// Why there are nodes where the process cannot run, if there are.
     pub(crate) refused: Option<Reason>,

@@ -62,9 +62,29 @@ impl Launcher {
         self.0.distribution.copies.fill_caches(time)
     }
 
-    /// Sends the template of process `pid` to the host on `node`, which keeps it as long as the result lives.
-    pub(crate) fn send_template(&self, pid: i32, node: u32) -> Option<Arc<Template>> {
-        templates::send_ahead(&self.0, pid, &*self.0.hosts.ready(node).ok()?)
+    /// Sends the mapped files and the template of process `pid` to the host on `node`, which keeps the template as long as the result lives.
+    pub(crate) fn send_ahead(&self, pid: i32, node: u32) -> Option<Arc<Template>> {
+        let host = self.0.hosts.ready(node).ok()?;
+        send_files(&self.0, [pid], &host);
+        templates::send_ahead(&self.0, pid, &host)
+    }
+}
+
+/// Copies the files that these processes have mapped to host `to`. Waits for that: do not call this on the tracer's thread.
+pub(crate) fn send_files(job: &Job, pids: impl IntoIterator<Item = i32>, to: &Arc<Host>) {
+    let mut files = std::collections::HashMap::new();
+    for pid in pids {
+        match job.deputies.deputy(pid) {
+            Some(_) => files.extend(job.mapped.of(pid)),
+            None => files.extend(MappedPaths::of(pid).identify(job, false)),
+        }
+    }
+    if !files.is_empty() {
+        let send = || {
+            job.files_ahead
+                .send(job.next_placement(), files.into_iter().collect(), to)
+        };
+        job.distribution.copies.during(send);
     }
 }
 

@@ -109,7 +109,7 @@ fn serve() -> anyhow::Result<Option<i32>> {
         setup.first_reason = Some(reasons::Reason::Drives.to_string());
     } else if setup.best && refusal.is_none() {
         let nodes = hosts::nodes::Nodes::of(&setup);
-        let (node, reason) = placement::ask_daemon::first(&setup, &nodes);
+        let (node, reason) = placement::command::place(&setup, &nodes);
         tracing::info!("the command begins on {}: {reason}", nodes.name(node));
         setup.node = node;
         why = format!(": {reason}");
@@ -163,7 +163,7 @@ fn serve() -> anyhow::Result<Option<i32>> {
                 let line = accounting::narrator::shown(&line, job.setup.figures);
                 user_message::write(job.setup.target, &line);
             }
-            placement::offers::start(&job);
+            features.begin();
             channel
                 .stream
                 .write_all(b"ready\n")

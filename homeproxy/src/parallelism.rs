@@ -84,8 +84,6 @@ pub(crate) struct Parallelism {
     /// The jobservers whose tokens a process may have taken with it at its end.
     robbed: HashSet<Purpose>,
     inbox: Arc<Inbox>,
-    /// Whether programs are [judged](Self::judge).
-    has_named_host: bool,
 }
 
 #[derive(Default)]
@@ -153,7 +151,6 @@ impl Parallelism {
             cargos: HashMap::new(),
             robbed: HashSet::new(),
             inbox: Arc::clone(inbox),
-            has_named_host: setup.named_host().is_some(),
         })
     }
 
@@ -203,8 +200,7 @@ impl Parallelism {
 
     /// Whether process `pid` is part of a command that a build runs only because of `-j`.
     pub(crate) fn is_added(&self, pid: i32) -> bool {
-        let command = self.processes.get(&pid).and_then(|it| it.scope.command);
-        command.is_some_and(|command| self.budget.is_above_floor(command))
+        (self.processes.get(&pid)).is_some_and(|it| it.scope.is_added(&self.budget))
     }
 
     /// Whether a new program of process `pid` waits while home is full. A number of the user is meant to be reached.
@@ -282,8 +278,10 @@ impl Parallelism {
     /// Lets process `pid` start, which has its token or needs none.
     fn admit(&mut self, pid: i32) {
         if self.drives(pid) {
-            self.budget
-                .run(pid, Group::ToolsIn(self.processes[&pid].scope.command));
+            self.budget.run(
+                pid,
+                Group::ToolsIn(self.processes[&pid].scope.commands.last().copied()),
+            );
         }
         self.waiting.insert(pid, Wait::Over);
     }
@@ -304,9 +302,9 @@ impl Parallelism {
             let forked_by = role
                 .filter(|role| !matches!(role, Role::Compiler(_)))
                 .map(|role| (parent, role));
-            let scope = Scope {
-                command: forked_by.map(|_| pid).or(scope.command),
-                ..scope.clone()
+            let scope = match forked_by {
+                Some(_) => scope.of_command(pid),
+                None => scope.clone(),
             };
             let process = Process {
                 scope,
@@ -419,25 +417,13 @@ impl Parallelism {
 
     /// Judges the program that process `pid` has executed, for a job with a named host. Call this once for each program.
     pub(crate) fn judge(&mut self, pid: i32, is_command: bool) -> Option<Nature> {
-        let process = self.processes.get(&pid)?;
-        let mut lineage = process.scope.lineage;
-        let nature = self.judge_with(pid, &mut lineage, is_command, &process.files);
-        self.processes.get_mut(&pid)?.scope.lineage = lineage;
-        nature
-    }
-
-    fn judge_with(
-        &self,
-        pid: i32,
-        lineage: &mut lineage::Lineage,
-        is_command: bool,
-        files: &UserFiles,
-    ) -> Option<Nature> {
-        (*lineage != lineage::Lineage::BuildOrPool).then_some(())?;
+        let lineage = &mut self.processes.get_mut(&pid)?.scope.lineage;
+        if *lineage == lineage::Lineage::BuildOrRunner {
+            return None;
+        }
         let mut call = Invocation::arguments_of(pid).ok()?;
         call.read_environment(pid).ok()?;
-        let read = |script: &str| files.read(&Path::new(&format!("/proc/{pid}/cwd")).join(script));
-        Some(lineage.enter(&call, &self.table.find(&call.words()), is_command, read))
+        Some(lineage.enter(&call, &self.table.find(&call.words()), is_command))
     }
 
     /// The program of process `pid` counts these `cpus` of the named host by itself.

@@ -1,28 +1,33 @@
-//! Decides where programs run.
+//! Carries out what the job's [scheduler](cluster::slots) decides: where each program starts, and which processes move.
 
-pub(crate) mod ask_daemon;
+pub(crate) mod command;
+mod daemon;
 mod job_node;
+mod moves;
 mod named_host;
 mod obstacles;
 pub(crate) mod offers;
-mod placer;
-mod pool_moves;
 mod program_usage;
-mod send_back;
+mod sampler;
 mod shuffle;
-mod steps;
+mod starts;
 pub(crate) mod traffic;
 pub(crate) mod ushering;
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use cluster::choice::Options;
+use cluster::learned::Usage;
 use cluster::load::NodeId;
 use cluster::program::Executable;
-use cluster::slots::{Offer, Terms, Usage};
+use cluster::slots::{Slots, Step};
 use image::capture::peak_memory;
+use node::api::job::{HOME_NODE, Kept};
 use node::api::job_setup::Setup;
+use node::api::reason;
+use reasons::Reason;
 
 use crate::accounting::cpu_time::Accounts;
 use crate::accounting::idle_time::{Cause, IdleTime};
@@ -34,20 +39,53 @@ use crate::cpus::Cpus;
 use crate::files::mapped_files::Mapped;
 use crate::hosts::Host;
 use crate::hosts::Hosts;
-use crate::inbox::Done;
-use crate::inbox::Seen;
+use crate::inbox::{Done, Offered, Seen};
 use crate::job::Job;
 use crate::launch::Launcher;
 use crate::parallelism::{Parallelism, QuietNumpy};
 use crate::shared_memory::spawned_pools::SpawnedPools;
 use crate::tracer::{Core, Event, Feature, Gone, Program};
 use job_node::JobNode;
+use moves::Moves;
 use named_host::NamedHost;
-use placer::Placer;
-use pool_moves::PoolMoves;
-use program_usage::{End, Needs, mapped_bytes};
-use send_back::SendBack;
+use offers::Offers;
+use program_usage::{Needs, mapped_bytes};
+use sampler::Sampler;
 pub(crate) use shuffle::Shuffle;
+
+const HOME: NodeId = node_id(HOME_NODE);
+/// Least time between two counts of the job's cores for the node daemon.
+const TELL_EVERY: Duration = Duration::from_millis(100);
+
+/// The scheduler's name for a node of the job.
+const fn node_id(number: u32) -> NodeId {
+    NodeId(number as u64)
+}
+
+fn number(node: NodeId) -> u32 {
+    node.0 as u32
+}
+
+/// Returns the node on which process `pid` runs.
+fn node_of(core: &Core, pid: i32) -> NodeId {
+    core.deputy(pid)
+        .map_or(HOME, |deputy| node_id(deputy.host.node))
+}
+
+/// Returns the scheduler of a job. If it `places`, new programs get slots.
+fn new_slots(setup: &Setup, places: bool) -> Slots {
+    let options = Options {
+        places,
+        spares_home: setup.spares_home,
+        is_locked: setup.kept == Kept::Locked,
+        keeps_home: setup.kept == Kept::Home,
+        node: (setup.node != HOME_NODE).then_some(node_id(setup.node)),
+        returns: job_node::takes_back(setup),
+    };
+    // A job with many processes uses all nodes anyway.
+    let has_rivals = setup.cluster.is_some() && setup.jobs.is_none();
+    Slots::new(HOME, options, has_rivals.then_some(*daemon::JOB))
+}
 
 /// Chooses the node of each new program, and moves processes that belong elsewhere.
 pub(crate) struct Placement {
@@ -64,8 +102,12 @@ pub(crate) struct Placement {
     pools: SpawnedPools,
     node: JobNode,
     named: NamedHost,
-    /// Gives processes their slots; `None`: they start where their job or their parent runs.
-    placer: Option<Placer>,
+    sampler: Sampler,
+    offers: Offers,
+    /// The version of the last offers.
+    version: u64,
+    /// When the node daemon was last told what the job holds.
+    told: Instant,
     /// `None`: the job does not have `--jobs`.
     parallelism: Option<Parallelism>,
     /// `None`: `--processor` hides nothing from the job.
@@ -76,14 +118,12 @@ pub(crate) struct Placement {
     waiting: HashMap<i32, Program>,
     /// Processes whose program is known to gain nothing on a host, so that nothing is learned from its end.
     helpers: HashSet<i32>,
-    pool_moves: PoolMoves,
-    /// Workers that cannot use every node. A move of one would take its whole pool along.
-    hindered: HashSet<i32>,
-    send_back: SendBack,
+    moves: Moves,
 }
 
 impl Placement {
     pub(crate) fn new(job: &Arc<Job>) -> Placement {
+        let offers = Offers::of(job);
         Placement {
             setup: Arc::clone(&job.setup),
             hosts: Arc::clone(&job.hosts),
@@ -98,7 +138,9 @@ impl Placement {
             pools: SpawnedPools::of(job),
             node: JobNode::new(job),
             named: NamedHost::new(job),
-            placer: Placer::of(job),
+            sampler: Sampler::of(job),
+            version: 0,
+            told: job.began,
             parallelism: Parallelism::of(
                 &job.setup,
                 job.cache.as_deref(),
@@ -107,44 +149,51 @@ impl Placement {
             ),
             numpy: (job.setup.processor.is_some() || job.setup.restart.is_some())
                 .then(|| QuietNumpy::new(job.cache.as_deref())),
-            needs: Needs::new(job.setup.cluster.is_some()),
+            needs: Needs::default(),
             waiting: HashMap::new(),
             helpers: HashSet::new(),
-            pool_moves: PoolMoves::of(job),
-            hindered: HashSet::new(),
-            send_back: SendBack::new(job),
+            moves: Moves::new(job, &offers),
+            offers,
         }
     }
 
+    /// Gets the first offers, if the command needs them.
+    pub(crate) fn begin(&self) {
+        self.offers.begin();
+    }
+
     /// Takes in [`Request::Offers`](crate::inbox::Request::Offers).
-    pub(crate) fn offered(
-        &mut self,
-        offers: &[Offer],
-        terms: Terms,
-        cores: BTreeMap<u32, u32>,
-        expected: u32,
-    ) {
+    pub(crate) fn offered(&mut self, offered: Offered) {
         // The room before the cores: otherwise a full host would bring tokens for a moment.
-        self.tell_placer(|placer| placer.offered(offers, terms));
+        self.sampler.offered(&offered);
+        self.version = offered.version;
         self.fit_tokens();
         let few = self.parallelism.as_mut().map_or(Cause::CountsHome, |all| {
-            all.offered(cores, expected);
+            all.offered(offered.cores, offered.expected);
             all.restraint()
         });
-        self.tell_placer(|placer| placer.sample_idle_time(expected, few));
+        self.sampler.sample_idle_time(offered.expected, few);
     }
 
     fn fit_tokens(&mut self) {
-        if let (Some(all), Some(placer)) = (&mut self.parallelism, &self.placer) {
-            all.fit_into(placer.slots(), self.began.elapsed());
+        if let Some(all) = self
+            .parallelism
+            .as_mut()
+            .filter(|_| self.sampler.gives_slots())
+        {
+            all.fit_into(self.sampler.slots(), self.began.elapsed());
         }
     }
 
     /// Returns those of these guests of lost hosts that continue at home now.
     pub(crate) fn admit_lost(&mut self, mut pids: Vec<i32>) -> Vec<i32> {
-        if let (Some(all), Some(placer)) = (&self.parallelism, &mut self.placer) {
+        if let Some(all) = self
+            .parallelism
+            .as_ref()
+            .filter(|_| self.sampler.gives_slots())
+        {
             pids.sort_by_cached_key(|pid| all.is_added(*pid));
-            placer.report(|slots, now| {
+            self.sampler.report(|slots, now| {
                 let admitted = pids
                     .iter()
                     .take_while(|pid| slots.admit_lost(**pid, all.is_added(**pid), now));
@@ -162,22 +211,18 @@ impl Placement {
 
     /// A node has been prepared for an executable, unless its host has failed to start.
     pub(crate) fn prepared(&mut self, node: u32, executable: Executable) {
-        self.tell_placer(|placer| placer.prepared(node, executable));
-    }
-
-    /// Takes in [`Request::TemplatesSent`](crate::inbox::Request::TemplatesSent).
-    pub(crate) fn templates_sent(&mut self, pool: u64) {
-        self.pool_moves.prepared(pool);
+        self.sampler.prepared(node, executable);
     }
 
     /// Makes the node of `host` that of the job.
-    pub(crate) fn replace_node(&mut self, core: &Core, host: &Host) {
+    pub(crate) fn replace_node(&mut self, host: &Host) {
         if self.node.replace_by(host) {
-            self.send_back.retry_all(core);
+            self.sampler
+                .report(|slots, _| slots.replace_node(node_id(host.node)));
         }
     }
 
-    /// Lets the job use a node again that it has lost. The slots and the balancer find it by themselves.
+    /// Lets the job use a node again that it has lost. The slots find it by its offers.
     pub(crate) fn regain_node(&mut self, node: u32) {
         self.node.regain(node);
     }
@@ -196,118 +241,220 @@ impl Placement {
 
     /// Returns the parent of process `worker`, and the other workers of that.
     fn pool_of(&self, worker: i32) -> Vec<i32> {
-        let slots = self.placer.iter().map(Placer::slots);
-        slots
-            .flat_map(|slots| slots.workers(worker).chain(slots.parent(worker)))
-            .collect()
+        let slots = self.sampler.slots();
+        slots.workers(worker).chain(slots.parent(worker)).collect()
     }
 
     /// Why hosts have been idle, if the job has slots.
     pub(crate) fn idle_time(&self) -> Option<&IdleTime> {
-        self.placer.as_ref().map(Placer::idle_time)
+        self.sampler.idle_time()
     }
 
-    /// Adds the nodes on which processes would have much better slots.
+    /// Adds the cores that processes hold, and the nodes to which they are about to move.
     pub(crate) fn describe(&self, all: &mut [Seen]) {
-        let Some(placer) = &self.placer else { return };
-        let better = placer.slots().better_nodes(self.began.elapsed());
         for process in all {
-            let usage = placer.slots().usage(process.pid).unwrap_or_default();
-            if !self.named.keeps(process.pid, usage.cpu) && !self.hindered.contains(&process.pid) {
-                process.better = better.get(&process.pid).map(|node| node.0 as u32);
+            process.cores = self.sampler.slots().cores(process.pid);
+            process.better = self.moves.next_node(process.pid).map(number);
+        }
+    }
+
+    /// Returns the present decision for process `pid` in words, if the job has offers to decide by.
+    pub(crate) fn explain(&mut self, core: &Core, pid: i32) -> Option<String> {
+        self.sample(core, pid);
+        let decision = self.sampler.slots().explain(pid, self.began.elapsed());
+        let (decision, here) = (
+            decision.filter(|_| self.sampler.samples_all())?,
+            node_of(core, pid),
+        );
+        let why = reason::of(&decision, &self.hosts.nodes.name(number(here)));
+        Some(match decision.node == here {
+            true => format!("stays, because {why}"),
+            false => format!(
+                "moves to {}, because {why}",
+                self.hosts.nodes.name(number(decision.node))
+            ),
+        })
+    }
+
+    /// Returns the node on which process `pid` finishes soonest.
+    pub(crate) fn best(&mut self, core: &Core, pid: i32) -> Option<u32> {
+        self.sample(core, pid);
+        self.sampler
+            .slots()
+            .best(pid, self.began.elapsed())
+            .map(number)
+    }
+
+    /// Waits until the node daemon has what the job has learned.
+    pub(crate) fn finish(mut self) {
+        self.offers
+            .finish(self.sampler.report(|slots, _| slots.take_lessons()));
+    }
+
+    /// Carries out what follows from the events so far.
+    fn take_steps(&mut self, core: &mut Core) {
+        while let steps @ [_, ..] = &self.sampler.take_steps(self.parallelism.as_ref())[..] {
+            for step in steps {
+                match step {
+                    Step::Start(pid, decision) => {
+                        if let Some(at) = self.place_of(*pid, decision) {
+                            self.start_waiting(core, *pid, at);
+                        }
+                    }
+                    Step::Prepare(node, executable) => {
+                        self.sampler.prepare(number(*node), *executable)
+                    }
+                    Step::Move(moves) if self.withdraws_for_sharing(core, moves) => {}
+                    Step::Move(moves) => self.moves.prepare(moves.clone(), self.version),
+                }
             }
         }
     }
 
-    /// Waits until the node daemon has learned what the programs have used.
-    pub(crate) fn finish(mut self) {
-        self.needs.finish();
+    /// Samples the processes for which that is due.
+    fn sample_due(&mut self, core: &mut Core) {
+        let due = self.sampler.take_due();
+        for pid in due.iter().copied() {
+            if !self.sampler.slots().is_waiting(pid) {
+                self.sample(core, pid);
+            } else if core.cannot_wait(pid) {
+                self.sampler.report(|slots, now| slots.release(pid, now));
+                self.start_waiting(core, pid, Err(Reason::CannotWait));
+            }
+        }
+        if !due.is_empty() && self.told.elapsed() >= TELL_EVERY {
+            self.told = Instant::now();
+            let lessons = self.sampler.report(|slots, _| slots.take_lessons());
+            self.offers.tell(self.sampler.slots().held(), lessons);
+        }
     }
 
-    /// Tells the placer of an event, if the job has one.
-    fn tell_placer(&mut self, tell: impl FnOnce(&mut Placer)) {
-        self.placer.as_mut().map(tell);
+    /// Tells the slots where process `pid` is, what keeps it there, and what it has used.
+    fn sample(&mut self, core: &Core, pid: i32) {
+        if !core.has(pid) || self.sampler.slots().is_moving(pid) {
+            return;
+        }
+        self.restrain(core, pid);
+        if core.is_busy(pid) {
+            return;
+        }
+        if self.correct_place(core, pid) && core.deputy(pid).is_none() {
+            self.note_stay(pid);
+        }
+        match core.deputy(pid) {
+            Some(deputy) => self
+                .sampler
+                .sample_guest(deputy, || core.guests_of(&deputy.host)),
+            None => self.sampler.sample_at_home(pid, &core.threads(pid)),
+        }
+    }
+
+    /// Corrects the node that the slots have for process `pid`. Returns whether that was necessary.
+    fn correct_place(&mut self, core: &Core, pid: i32) -> bool {
+        let node = node_of(core, pid);
+        let is_wrong = self.sampler.slots().node(pid) != Some(node);
+        if is_wrong {
+            self.sampler
+                .report(|slots, now| slots.settle(pid, node, now));
+        }
+        is_wrong
     }
 
     /// Reports what the program of a process has used, before its end.
     fn learn(&mut self, core: &Core, pid: i32) -> Option<()> {
         let deputy = core.deputy(pid);
-        let name = &|node| self.hosts.nodes.name(node);
-        let end = |files| End {
-            pid,
-            deputy: deputy.map(|deputy| &**deputy),
-            files,
-            name,
-        };
-        let usage = match deputy {
-            Some(_) => self.needs.ended_away(&end(self
-                .mapped
-                .of(pid)
-                .into_iter()
-                .map(|(file, _)| file.bytes)
-                .sum()))?,
+        let (usage, files) = match deputy {
+            _ if !self.sampler.samples_all() => return None,
+            Some(deputy) => {
+                let files = self.mapped.of(pid).into_iter().map(|(file, _)| file.bytes);
+                (self.needs.ended_away(deputy), files.sum())
+            }
             None if !self.setup.best || self.helpers.contains(&pid) => return None,
             None => {
                 // An earlier program of the process may have used some of that.
-                let cpu = cpu_time_us(pid) as f64 / 1e6
-                    + self.accounts.elsewhere(pid).total_ns() as f64 / 1e9;
+                let at_home = cpu_time_us(pid) as f64 / 1e6;
+                let cpu = at_home + self.accounts.elsewhere(pid).total_ns() as f64 / 1e9;
                 let so_far = Usage {
                     cpu,
                     ..Usage::default()
                 };
                 // The rest takes a dozen files of /proc, and decides nothing for a run that is too short for any host.
                 match so_far.may_compute() || pid == core.command() {
-                    true => self.needs.ends_here(
-                        &end(mapped_bytes(pid)),
-                        cpu_time_us(pid) as f64 / 1e6,
-                        peak_memory::of(pid)?,
-                    )?,
-                    false => so_far,
+                    true => (
+                        self.needs.ends_here(pid, at_home, peak_memory::of(pid)?),
+                        mapped_bytes(pid),
+                    ),
+                    false => (so_far, 0),
                 }
             }
         };
-        self.placer.as_mut()?.ends(pid, usage, deputy.is_none());
+        self.correct_place(core, pid);
+        self.sampler.ends(pid, usage, files, deputy.is_none());
         Some(())
+    }
+
+    /// A guest runs at home again, perhaps because it `is_bound` there now, or its host is lost.
+    fn came_home(&mut self, core: &Core, pid: i32, from: &Host, is_bound: bool) {
+        if self.moves.next_node(pid) != Some(HOME) {
+            self.sampler
+                .report(|slots, now| slots.settle(pid, HOME, now));
+        }
+        if is_bound || self.setup.survive && from.is_lost() {
+            let until = core
+                .bound(pid)
+                .map_or(Some(Instant::now()), |bound| bound.until);
+            self.sampler.displace(pid, until);
+        }
     }
 }
 
 impl Feature for Placement {
     fn hear(&mut self, core: &mut Core, event: &Event) {
-        self.send_back.hear(core, event);
         self.named.hear(core, event);
         match *event {
             Event::Born { pid, parent } => {
-                self.tell_placer(|placer| placer.forked(pid, parent));
-                if let Some(node) = self.named.keep_child(core, pid, parent) {
-                    self.report(|slots, _| slots.settle(pid, NodeId(node.into())));
-                }
+                self.sampler.forked(pid, parent);
                 self.parallelism
                     .iter_mut()
                     .for_each(|all| all.forked(pid, parent));
             }
             Event::Executed { pid, was_guest } => {
                 self.helpers.remove(&pid);
-                self.pool_moves.forget(pid);
-                self.hindered.remove(&pid);
+                self.end_move(pid, None);
                 self.needs.executed(pid, was_guest);
             }
-            Event::Departs { pid, spent } => self.needs.departs(pid, spent),
-            Event::Left { ref deputy, spent } => {
-                let traffic = deputy.traffic().totals().recurring();
-                self.needs
-                    .left(deputy.pid, deputy.host.node, spent, traffic);
+            Event::Departs { pid, spent } if self.sampler.samples_all() => {
+                self.needs.departs(pid, spent)
             }
+            Event::Left { ref deputy, spent } => {
+                let (pid, traffic) = (deputy.pid, deputy.traffic().totals().recurring());
+                self.needs.left(pid, spent, traffic);
+                if !deputy.host.is_near() {
+                    let cpu = spent.total_ns() as f64 / 1e9;
+                    let used = Usage {
+                        cpu,
+                        traffic,
+                        ..Usage::default()
+                    };
+                    self.sampler.report(|slots, _| slots.left_host(pid, used));
+                }
+            }
+            Event::CameHome {
+                pid,
+                ref from,
+                is_bound,
+            } => self.came_home(core, pid, from, is_bound),
             Event::Used {
                 pid,
-                node,
                 used,
                 peak_bytes,
-            } => self.needs.used(pid, node, used, peak_bytes),
+            } => self.needs.used(pid, used, peak_bytes),
             Event::Ending { pid } => _ = self.learn(core, pid),
             Event::HostLost { ref host, .. } => {
                 self.node.lose(host);
                 if !host.is_near() {
-                    self.report(|slots, now| slots.failed(NodeId(host.node.into()), now));
+                    self.sampler
+                        .report(|slots, now| slots.failed(node_id(host.node), now));
                 }
             }
             _ => {}
@@ -319,11 +466,9 @@ impl Feature for Placement {
         if let Gone::Process { pid, was_killed } = gone {
             self.waiting.remove(&pid);
             self.helpers.remove(&pid);
-            self.pool_moves.forget(pid);
-            self.hindered.remove(&pid);
+            self.end_move(pid, None);
             self.needs.forget(pid);
-            self.send_back.forget(pid);
-            self.tell_placer(|placer| placer.ended(pid));
+            self.sampler.ended(pid);
             self.parallelism
                 .iter_mut()
                 .for_each(|all| all.ended(pid, was_killed));
@@ -334,18 +479,14 @@ impl Feature for Placement {
         self.named.poll(core);
         self.place_admitted(core);
         self.take_steps(core);
-        self.sample(core);
+        self.sample_due(core);
         self.take_steps(core);
-        self.move_to_slots(core);
+        self.continue_moves(core);
         self.fit_tokens();
         if let Some(all) = &mut self.parallelism {
             all.answer_questions();
         }
-        let due = [
-            self.send_back.poll(core, &self.node),
-            self.placer.as_ref().and_then(Placer::until),
-            self.parallelism.as_ref().and_then(Parallelism::until),
-        ];
-        due.into_iter().flatten().min()
+        let tokens = self.parallelism.as_ref().and_then(Parallelism::until);
+        self.sampler.until().into_iter().chain(tokens).min()
     }
 }

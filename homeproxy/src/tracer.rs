@@ -60,7 +60,6 @@ use crate::user_message;
 use agenda::{Agenda, Deadline};
 use command_exit::HeldCommand;
 pub(crate) use interface::Core;
-pub(crate) use migration::bound::{STAY_MAX, STAY_MIN};
 pub(crate) use notices::{
     Event, Feature, Gone, HeldThread, Notice, Program, Question, Start, WantedPages,
 };

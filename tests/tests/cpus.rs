@@ -107,13 +107,13 @@ fn xz_has_a_thread_for_each_core_of_the_host_also_in_a_pipeline() {
 }
 
 #[test]
-fn numpy_counts_the_host_unless_it_is_in_a_pool() {
+fn numpy_counts_the_host_also_in_a_pool_whatever_the_script_says() {
     each_prints(&[0, 1], &[
         ("wide /usr/bin/python3 -c 'import blas, os; print(blas.threads(), len(os.sched_getaffinity(0)))'", "2 2"),
         (
-            "echo 'import blas, multiprocessing as m; pool = m.Pool(); print(len(pool._pool), set(pool.map(blas.threads, range(6))))' > pool.py
+            "echo 'import blas, multiprocessing as m; pool = m.Pool(); print(len(pool._pool), set(pool.map(blas.threads, range(6)))) # pip, distributed' > pool.py
              wide /usr/bin/python3 pool.py",
-            "3 {1}",
+            "2 {2}",
         ),
     ]);
 }

@@ -49,7 +49,7 @@ fn a_pool_uses_all_hosts_from_a_home_without_user_namespaces() {
         "mosctl events > events; grep -q 'moved n1 → n2' events && grep -q 'moved n1 → n3' events";
     let log = pool(&cluster, &format!("{WITHOUT_NAMESPACES} mosexec"), until);
     assert!(
-        log.contains("→ n2") && log.contains("→ n3") && log.contains("[figures: load "),
+        log.contains("→ n2") && log.contains("→ n3") && log.contains("[figures: needs "),
         "{log}"
     );
     let line = last_line(&log);

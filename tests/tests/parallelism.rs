@@ -384,6 +384,24 @@ fn a_name_is_no_proof_of_a_tool() {
 }
 
 #[test]
+fn python_is_shown_as_many_cpus_as_it_counts_and_can_be_pinned_to_each() {
+    let python = r#"cat > pins.py <<'END'
+import os, psutil
+every = os.sched_getaffinity(0)
+for cpu in sorted(every):
+    os.sched_setaffinity(0, [cpu])
+    assert os.sched_getaffinity(0) == {cpu} and psutil.Process().cpu_affinity() == [cpu]
+if not os.fork(): os._exit(os.sched_getaffinity(0) != {cpu})
+assert os.wait()[1] == 0
+os.sched_setaffinity(0, every)
+print(len(list(every)), os.sched_getaffinity(0) == every)
+END
+        job /usr/bin/python3 pins.py"#;
+    each_prints(77, &[(python, "77 True")]);
+    each_prints(1, &[(python, "1 True")]);
+}
+
+#[test]
 fn only_the_number_of_a_program_changes() {
     let python = r#"cat > own.py <<'END'
 import inspect, os, pickle, sys

@@ -13,7 +13,7 @@ use sys::proc_text::stat::{self, Field};
 use super::pages::open_files;
 use super::sample::Id;
 use super::state::{Action, Answer, Details, Processor, Question};
-use crate::processes::{DAEMON_TIMEOUT, policy};
+use crate::processes::DAEMON_TIMEOUT;
 
 /// Carries out an action, and says what has come of it.
 pub(super) fn carry_out(action: &Action) -> String {
@@ -163,7 +163,6 @@ fn describe(pid: i32) -> Details {
     Details {
         // Both fail if the process has just ended: the next sample shows that.
         description: description.unwrap_or_default(),
-        policy: policy(pid),
         files: open_files(pid).unwrap_or_default(),
     }
 }

@@ -113,8 +113,6 @@ pub(super) enum Purpose {
 #[derive(Debug, Default)]
 pub(super) struct Details {
     pub(super) description: Description,
-    /// Decision of the cluster's policy about it.
-    pub(super) policy: Option<String>,
     /// Its open files, by descriptor.
     pub(super) files: Vec<(u32, String)>,
 }

@@ -1,94 +1,258 @@
-//! Opportunity cost: what it means for others that a resource is taken.
-//!
-//! The cost of a resource in use is n^(used ÷ capacity) for n nodes. It is near nothing while there
-//! is plenty and grows without bound before the end, so different resources can be added up, and
-//! the node with the smallest marginal sum is the one where the least is taken from others.
+//! The cost model: how long a process takes on a node, and how long it takes to get there.
 
-use crate::load::Load;
+use crate::choice::{Request, Stage};
+use crate::distance;
+use crate::explanation::Figures;
+use crate::load::{NodeId, shares};
+use crate::nodes::{Nodes, Rivals};
+use crate::tuning::{
+    COLD, IDLE_SHARE, OWN_PRIORITY, SHARED, STAYS, THRASHING, TRIAL_SECONDS, WAY_BACK,
+};
 
-/// Exponents beyond this make no difference: everything is full.
-const EXPONENT_MAX: f64 = 40.0;
-/// Number of nodes beyond which the cost does not change.
-const NODES_MAX: f64 = 1e6;
-
-/// The whole cluster as one decision sees it.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Scale {
-    nodes: f64,
-    load: f64,
+/// What a process can expect of one node. Times are seconds.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Estimate {
+    pub(crate) node: NodeId,
+    /// Time until it is done there, without a move.
+    seconds: f64,
+    /// The same if the network cost nothing.
+    computing: f64,
+    /// Factor on both for what the process costs others, and for what is not known.
+    weight: f64,
+    /// The preference for the node where it is.
+    preference: f64,
+    /// Time of the move there, and the part of that in which its memory fills the link.
+    moving: f64,
+    sending: f64,
+    /// Threads for each core there.
+    crowding: f64,
+    round_trip: f64,
+    /// Tells equals apart, in another way for each job. Otherwise all would take the same node.
+    lot: u64,
 }
 
-impl Scale {
-    /// For a cluster of `nodes` nodes with this mean [normalised load](Load::normalised).
-    ///
-    /// A CPU has no end as memory has: full is one process a core, or the next power of two above
-    /// the mean load if that is more.
-    pub fn new(nodes: usize, mean_load: f64) -> Scale {
-        // A load that is not a number comes from no honest node; it counts as idle.
-        let mean = if mean_load.is_nan() {
-            1.0
-        } else {
-            mean_load.clamp(1.0, NODES_MAX)
-        };
-        Scale {
-            nodes: (nodes as f64).clamp(2.0, NODES_MAX),
-            load: mean.log2().ceil().exp2(),
+impl Estimate {
+    fn weighted(&self) -> f64 {
+        self.seconds * self.weight * self.preference
+    }
+
+    /// Whether the process is better off there than where it is `staying`, once it has moved.
+    pub(crate) fn beats(&self, staying: &Estimate) -> bool {
+        (self.weighted(), self.crowding) < (staying.weighted(), staying.crowding)
+    }
+
+    /// Whether only the network keeps it from that.
+    pub(crate) fn is_too_far(&self, staying: &Estimate) -> bool {
+        self.computing * self.weight < staying.weighted()
+    }
+
+    /// Whether it is the better one of two nodes to go to.
+    pub(crate) fn precedes(&self, other: &Estimate) -> bool {
+        let rank = |it: &Estimate| (it.weighted() + it.moving, it.crowding, it.lot);
+        rank(self) <= rank(other)
+    }
+
+    /// Adds the figures of going there instead of `staying`.
+    pub(crate) fn add_to(&self, figures: Figures, staying: Option<Estimate>) -> Figures {
+        let staying = staying.filter(|it| it.seconds.is_finite());
+        let weighted = |it: &Estimate| it.seconds * it.weight;
+        Figures {
+            there: self.seconds + self.moving,
+            moving: self.moving,
+            sending: self.sending,
+            // A node that the process may not use is spared its CPU time.
+            saved: staying.map_or(figures.cpu, |it| weighted(&it) - weighted(self)),
+            round_trip: figures.round_trip.max(self.round_trip),
+            ..figures
         }
-    }
-
-    /// The scale as one node knows it: from itself and others, of `nodes` nodes in all.
-    pub fn of<'a>(nodes: usize, known: impl Iterator<Item = &'a Load>) -> Scale {
-        let (mut sum, mut count) = (0.0, 0u32);
-        for load in known {
-            sum += load.normalised();
-            count += 1;
-        }
-        Scale::new(nodes, sum / f64::from(count.max(1)))
-    }
-
-    fn of_part(&self, used: f64, capacity: f64) -> f64 {
-        let exponent = (used / capacity).clamp(0.0, EXPONENT_MAX);
-        self.nodes.powf(exponent)
-    }
-
-    /// Cost of one more process on a node where `others` want its cores and `used` bytes are in
-    /// use: CPU and memory added up. CPU counts by the power of the node's cores, since that many
-    /// others are slowed down.
-    pub fn marginal(&self, node: &Load, others: f64, used: u64, memory: u64) -> f64 {
-        let cpu = node.power() * self.load;
-        let bytes = node.memory as f64;
-        let used = used as f64;
-        node.power() * (self.of_part(others + 1.0, cpu) - self.of_part(others, cpu))
-            + self.of_part(used + memory as f64, bytes)
-            - self.of_part(used, bytes)
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::load::tests::idle;
-
-    const GIB: u64 = 1 << 30;
-
-    #[test]
-    fn idle_beats_busy_fast_beats_slow_empty_beats_full() {
-        let scale = Scale::new(100, 2.0);
-        let node = idle(1);
-        let mut fast = idle(2);
-        fast.speed = 2.0;
-        let cost = |node: &Load, others, used| scale.marginal(node, others, used, GIB);
-        assert!(cost(&node, 0.0, GIB) < cost(&node, 1.0, GIB));
-        assert!(cost(&fast, 0.0, GIB) < cost(&node, 0.0, GIB));
-        assert!(cost(&node, 0.0, 0) < cost(&node, 0.0, 6 * GIB));
+/// Returns the figures of a process that stays where it is.
+pub(crate) fn figures(request: &Request<'_>, nodes: &Nodes) -> Figures {
+    let (usage, staying) = (&request.usage, estimate(request.here, request, nodes));
+    let demand = ours(request.here, request) + nodes.others(request.here) + request.threads;
+    Figures {
+        load: demand / nodes.cores(request.here),
+        cpu: usage.cpu,
+        memory: usage.memory,
+        memory_free: nodes.load(request.here).map_or(0, |load| load.memory_free),
+        round_trips: usage.traffic.round_trips / usage.cpu.max(distance::START),
+        round_trip: staying.map_or(0.0, |it| it.round_trip),
+        here: staying.map_or(0.0, |it| it.seconds),
+        ..Figures::default()
     }
+}
 
-    #[test]
-    fn extremes_stay_numbers() {
-        for load in [0.0, 1e9, f64::NAN] {
-            let scale = Scale::new(usize::MAX, load);
-            let cost = scale.marginal(&idle(1), 1e12, u64::MAX, u64::MAX);
-            assert!(cost.is_finite(), "{load}: {cost}");
+/// Returns what the process can expect of node `id`; `None` if that has made no offer.
+pub(crate) fn estimate(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> Option<Estimate> {
+    let (load, route, cores) = (nodes.load(id)?, nodes.route(id), nodes.cores(id));
+    let (usage, threads, is_here) = (&request.usage, request.threads, id == request.here);
+    // A burst is no reason to leave. But it may be the first of several processes that others are sending.
+    let rivals = nodes.rivals(id, !is_here && !matches!(request.stage, Stage::Program));
+    let (ours, others, is_home) = (
+        ours(id, request),
+        rivals.owners + rivals.guests,
+        id == nodes.home,
+    );
+    let left = match is_home {
+        true => left_at_home(request, nodes),
+        false => cores,
+    };
+    // A home that serves much comes after free hosts. Otherwise it would starve them, and then seem to have more time.
+    let least = if left >= IDLE_SHARE * cores {
+        0.0
+    } else {
+        cores
+    };
+    let crowding = crowding(ours + threads, left, rivals, is_home).max(least / left);
+    let cpu = usage.cpu / threads * nodes.speed(nodes.home) / f64::from(load.speed);
+    // While a guest waits for home, another one of its job has its core. The threads of others were all runnable.
+    let beside_others = cpu * self::crowding(threads, cores, rivals, is_home).max(1.0);
+    let waiting = route.map_or(0.0, |route| route.waiting(&usage.traffic));
+    let seconds = (cpu * crowding)
+        .max(beside_others + waiting + starting(id, request, nodes))
+        .max(transferring(id, request, nodes));
+
+    let is_shared = match request.stage {
+        // Measured loads have fractions.
+        Stage::Running(_) => (ours + others).round() > (cores - threads).max(0.0),
+        _ => false,
+    };
+    let is_cold = |executable| !request.is_running() && !nodes.has_files(id, executable);
+    let factors = [
+        (request.executable.is_some_and(is_cold), COLD),
+        (is_shared || request.pool.on(id) >= cores, SHARED),
+        (
+            !(is_here && request.is_running()) && !has_memory(id, request, nodes),
+            THRASHING,
+        ),
+    ];
+    let applying = factors.iter().filter(|(applies, _)| *applies);
+    // Workers that get their first slots are dealt out evenly.
+    let has_slot = matches!(request.stage, Stage::Running(it) if it.has_slot);
+    let (moving, sending) = moving(id, request, nodes);
+    Some(Estimate {
+        node: id,
+        seconds,
+        computing: cpu * crowding.max(1.0),
+        weight: applying.map(|(_, factor)| factor).product(),
+        preference: match is_here && (has_slot || ours < cores) {
+            true => STAYS,
+            false => 1.0,
+        },
+        moving,
+        sending,
+        crowding,
+        round_trip: route.map_or(0.0, |route| route.round_trip()),
+        lot: nodes.lot(id),
+    })
+}
+
+/// Whether the process waits for home longer than it computes.
+pub(crate) fn mostly_waits(request: &Request<'_>, nodes: &Nodes) -> bool {
+    let route = nodes.route(request.here);
+    route.is_some_and(|route| route.waiting(&request.usage.traffic) > request.usage.cpu)
+}
+
+/// Whether the process fits on node `id`. If it would only move there for speed, that also has to last.
+pub(crate) fn has_memory(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> bool {
+    let memory = request.memory_on(id);
+    nodes.load(id).is_some_and(|load| match request.stage {
+        Stage::Running(running) => load.fits(memory) && load.lasts(memory, running.growth),
+        _ => load.fits(memory),
+    })
+}
+
+/// Whether home's load is too low for anything to leave, and serving takes little of its time.
+pub(crate) fn is_home_idle(request: &Request<'_>, nodes: &Nodes) -> bool {
+    let (home, cores) = (nodes.home, nodes.cores(nodes.home));
+    // A process with a slot is a part of that load. It may then leave for a faster core.
+    let own = match request.stage {
+        Stage::Running(it) if it.has_slot => request.threads,
+        _ => request.threads - 1.0,
+    };
+    ours(home, request) + own + nodes.others(home) < nodes.terms.leave_above * cores
+        && left_at_home(request, nodes) >= IDLE_SHARE * cores
+        && !request.barred.contains(&home)
+        && (request.is_running() || has_memory(home, request, nodes))
+}
+
+/// The slots of the job's other processes on node `id`.
+fn ours(id: NodeId, request: &Request<'_>) -> f64 {
+    request.taken.on(id).max(request.pool.on(id))
+}
+
+/// Returns the threads for each of so many `cores`, as the job's `threads` there feel it.
+fn crowding(threads: f64, cores: f64, rivals: Rivals, is_home: bool) -> f64 {
+    let Rivals { owners, guests } = rivals;
+    match owners + guests + threads {
+        all if all <= cores || cores == 0.0 => all / cores,
+        _ if is_home => 1.0 / shares(cores, owners + threads, guests, OWN_PRIORITY).own,
+        _ => 1.0 / shares(cores, owners, guests + threads, OWN_PRIORITY).guest,
+    }
+}
+
+/// Cores that home has left when it has served the job's guests.
+fn left_at_home(request: &Request<'_>, nodes: &Nodes) -> f64 {
+    let cores = nodes.cores(nodes.home);
+    if nodes.options.spares_home {
+        return 0.0;
+    }
+    // A pool with a worker for each core of the cluster would wait for two that share one.
+    let is_filled = |host| request.pool.on(host) >= nodes.cores(host);
+    if nodes.hosts().all(is_filled) && request.pool.on(nodes.home) < cores {
+        return cores;
+    }
+    let busy = |host| request.taken.on(host).min(nodes.cores(host));
+    (cores - nodes.serving_cores(nodes.hosts().map(busy).sum())).max(0.0)
+}
+
+/// Time that the data of a run on host `id` take at its share of the rate, if home's other guests move as much. Those of
+/// that host share its link, and all share home's interface, which is taken to be as fast as the best link.
+fn transferring(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> f64 {
+    let (Some(own), Some(best)) = (nodes.route(id), nodes.best_route()) else {
+        return 0.0;
+    };
+    let [alone, at_best] = [own, best].map(|route| route.transferring(&request.usage.traffic));
+    let there = request.taken.on(id) + nodes.neighbours(id);
+    let guests = request.taken.all() - request.taken.on(nodes.home) + nodes.guests_of_neighbours();
+    (alone * (there + 1.0)).max(at_best * (guests + 1.0))
+}
+
+/// Time until a new program runs on node `id`.
+fn starting(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> f64 {
+    nodes.route(id).map_or(0.0, |route| match request.stage {
+        Stage::Running(_) | Stage::Ordered(_) => 0.0,
+        Stage::Program => route.starting(),
+        Stage::Command { files, is_measured } => {
+            // Once a program has run on a host, home has its history, and fills the caches in one go.
+            let is_trial = route.cold_round_trips().is_none() && !is_measured;
+            let trial = if is_trial { TRIAL_SECONDS } else { 0.0 };
+            route.starting() + route.starting_runtime() + route.copying(files as f64) + trial
         }
+    })
+}
+
+/// Returns the time that a running process takes to get to node `id`, and the part of that in which its memory fills the link.
+fn moving(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> (f64, f64) {
+    if id == request.here || !request.is_running() {
+        return (0.0, 0.0);
     }
+    let (memory, from, to) = (
+        request.memory_on(id),
+        nodes.route(request.here),
+        nodes.route(id),
+    );
+    let there = distance::moving(memory, from, to);
+    let back = match request.stage {
+        Stage::Running(it) if !it.is_measured && to.is_some() => {
+            WAY_BACK * distance::moving(memory, to, None)
+        }
+        _ => 0.0,
+    };
+    (
+        there + back + distance::comparing(request.usage.inherited),
+        there - distance::moving(0, from, to),
+    )
 }

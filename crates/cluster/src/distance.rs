@@ -3,7 +3,6 @@
 //! Each is some CPU time, some round trips, and some bytes.
 
 use crate::link::{Link, Traffic};
-use crate::load::Load;
 
 /// CPU time of a forwarded call at both ends, beyond that of the call itself, in seconds.
 const CALL: f64 = 100e-6;
@@ -45,20 +44,10 @@ pub struct Route {
 impl Route {
     /// The route over `link`.
     pub fn new(link: Link) -> Route {
-        Route::limited(link, THROUGHPUT_MAX)
-    }
-
-    /// The same to `home`, whose cores may be too slow to fill the link.
-    pub fn to(home: &Load, link: Link) -> Route {
-        Route::limited(link, THROUGHPUT_MAX * f64::from(home.speed).min(1.0))
-    }
-
-    fn limited(link: Link, rate: f64) -> Route {
-        let (outbound, inbound) = (link.outbound.min(rate), link.inbound.min(rate));
         Route {
             link: Link {
-                outbound,
-                inbound,
+                outbound: link.outbound.min(THROUGHPUT_MAX),
+                inbound: link.inbound.min(THROUGHPUT_MAX),
                 ..link
             },
         }
@@ -134,7 +123,6 @@ pub fn comparing(bytes: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::load::tests::idle;
 
     #[test]
     fn each_direction_of_a_link_counts_for_what_travels_in_it() {
@@ -151,18 +139,5 @@ mod tests {
             inbound: 2e6,
         };
         assert_eq!(route.waiting(&traffic), 3.0);
-    }
-
-    #[test]
-    fn the_load_of_home_makes_no_guest_look_slow() {
-        let call = |runnable, cores| {
-            let home = Load {
-                runnable,
-                cores,
-                ..idle(1)
-            };
-            Route::to(&home, Link::new(0.0, 1000.0)).waiting(&Traffic::of_round_trips(1.0))
-        };
-        assert_eq!([call(0.0, 1), call(3.0, 4), call(2.0, 1)], [CALL; 3]);
     }
 }

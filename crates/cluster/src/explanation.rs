@@ -1,5 +1,4 @@
-//! Decisions, each with its reason and the figures that led to it: for `mosexec -v`, `mosps --why` and
-//! `mosctl events`.
+//! Decisions, each with its reason and the figures that led to it: for `mosexec -v`, `mosps --why` and `mosctl events`.
 
 use std::fmt;
 
@@ -7,71 +6,56 @@ use serde::{Deserialize, Serialize};
 
 use crate::load::NodeId;
 
-/// Action for a process.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Action {
-    /// The process stays, or starts, where it is.
-    Stay,
-    /// The process goes to this node.
-    Go(NodeId),
-}
-
-/// Reason of a decision.
+/// Reason of a decision. The names of those for a move are labels in the metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "`Decision::reason` has the words for each")]
 pub enum Why {
-    /// The user has locked it where it is.
-    Locked,
-    /// The user wants it at home.
-    KeptHome,
-    /// The home node has cores to spare.
-    HomeIdle,
-    /// Nothing else would be sooner, all costs included.
-    NoGain,
-    /// Other nodes have free cores, but the network would cost more than those gain.
-    TooFar,
-    /// The program is unknown, so it begins at home.
-    Unknown,
-    /// The process would be done sooner elsewhere, but slow others there more than it slows others
-    /// here.
-    DearThere,
-    /// Nothing recent is known of any other node.
+    // Objections to other nodes. Of several, the last in this order is told.
     NothingKnown,
-    /// Known nodes are not among those it may run on.
-    NotAllowed,
-    /// Known nodes lack a CPU feature it needs.
-    Features,
-    /// Known nodes have not enough memory.
-    NoMemory,
-    /// Known nodes take no (more) guests.
     NoGuests,
-    /// Known nodes speak another version of the protocol.
-    Version,
-    /// The process has only just arrived.
+    NotAllowed,
+    NoMemory,
+    NoGain,
+    TooFar,
+    // Options.
+    Locked,
+    KeptHome,
+    MovesAreOff,
+    JobNode,
+    NamedHost,
+    Inherited,
+    // Obstacles.
+    Stopped,
+    InTransit,
+    Bound,
+    Tied,
+    Counted,
+    // The process, and its job.
+    Waits,
+    Drives,
+    Helper,
+    Asleep,
+    Unknown,
     JustCame,
-    /// One process is in transit to each node that would be better.
-    OneInFlight,
-    /// The process goes where it is done sooner.
-    Sooner,
-    /// The process goes because memory runs out here.
-    MemoryShort,
-    /// The process goes home because it forwards too many calls.
-    Forwarding,
-    /// The process goes because this node takes no guests any more.
-    Draining,
-    /// The process goes home, or stays there, because home drains.
-    HomeDrains,
-    /// Its job places its processes, and has no much better slot for this one.
+    BacksOff,
     HasSlot,
-    /// The program has been placed, and has not computed for long enough to be worth a move.
+    HomeIdle,
     Short,
+    // Moves.
+    Sooner,
+    SparesHome,
+    Forwarding,
+    MemoryShort,
+    Draining,
+    HomeDrains,
 }
 
-/// Figures that led to a decision; 0 if they were not needed.
-#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
+/// Figures that led to a decision; 0 if they were not needed. Times are seconds.
+#[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Figures {
-    /// Processes that want a core here, for each core.
+    /// Threads that want a core here, for each core.
     pub load: f64,
-    /// CPU time that the process is expected to need from now on, in seconds at reference speed.
+    /// CPU time that the process is expected to need from now on, on a core of home.
     pub cpu: f64,
     /// Memory of the process in bytes.
     pub memory: u64,
@@ -79,71 +63,74 @@ pub struct Figures {
     pub memory_free: u64,
     /// Round trips of the process as a guest, for each second of CPU time.
     pub round_trips: f64,
-    /// Round-trip time of the link in question, in seconds.
+    /// Round-trip time of the link in question.
     pub round_trip: f64,
-    /// Seconds until the process is done if it stays.
+    /// Time until the process is done if it stays; infinite on a home that is spared.
     pub here: f64,
-    /// Seconds until the process is done on the best node found, migration included.
+    /// Time until it is done on the best node found, with the move.
     pub there: f64,
-    /// Seconds of `there` for the migration.
+    /// The part of `there` for the move.
     pub moving: f64,
-    /// Cost to other processes here.
-    pub cost_here: f64,
-    /// Cost to other processes there.
-    pub cost_there: f64,
-    /// Nodes that were considered.
+    /// The part of `moving` in which its memory fills the link.
+    pub sending: f64,
+    /// Time that it and the others here gain by the move, if that took none.
+    pub saved: f64,
+    /// Other nodes that were considered.
     pub nodes: u32,
-    /// Considered nodes on which the process cannot run.
+    /// Those of them on which the process cannot run.
     pub barred: u32,
 }
 
 /// A decision with its reason.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Decision {
-    /// Action for the process.
-    pub action: Action,
-    /// Reason of the action.
+    /// Where the process is to run. It may be there already.
+    pub node: NodeId,
+    /// The reason.
     pub why: Why,
     /// Figures that led to the decision.
     pub figures: Figures,
 }
 
-/// Runnable processes per core above which a node is called overloaded: what shows as 1.0 is not.
+/// Runnable threads per core above which a node is called overloaded: what shows as 1.0 is not.
 const OVERLOADED: f64 = 1.05;
 
 impl Decision {
-    pub(crate) fn stay(why: Why, figures: Figures) -> Decision {
-        Decision {
-            action: Action::Stay,
-            why,
-            figures,
-        }
-    }
-
     /// Returns the reason as one clause for the user. `here` is the name of the node that the process is on.
     pub fn reason(&self, here: &str) -> String {
         let fixed = match self.why {
-            Why::Sooner => return self.figures.gain(here),
-            Why::HomeIdle => return format!("{here} has idle cores"),
-            Why::MemoryShort => return format!("{here} is running out of memory"),
-            Why::Draining => return format!("{here} is draining"),
-            Why::Locked => "it is locked (--lock)",
-            Why::KeptHome => "it was started with --home",
+            Why::NothingKnown => "no load of the nodes is known yet",
+            Why::NoGuests => "no other node that it may use accepts guests",
+            Why::NotAllowed => "it cannot run on any other node",
+            Why::NoMemory => "no other node has enough free memory",
             Why::NoGain => "no other node would finish it sooner",
             Why::TooFar => "the network would cost more time than another core saves",
-            Why::Unknown => "the program is new, so it is measured at home first",
-            Why::DearThere => "it would slow down other programs more on another node",
-            Why::NothingKnown => "no other node has reported its load recently",
-            Why::NotAllowed => "no other node is allowed (--nodes, or users in the configuration)",
-            Why::Features => "the other nodes lack a CPU feature that it needs",
-            Why::NoMemory => "no other node has enough free memory",
-            Why::NoGuests => "no other node accepts guests",
-            Why::Version => "the other nodes run another version of Homenode",
-            Why::HasSlot => "its job has no much better slot for it",
-            Why::Short => "it is a short program, which stays where it was placed",
+            Why::Locked => "it is locked (--lock)",
+            Why::KeptHome => "it was started with --home",
+            Why::MovesAreOff => "the configuration has migrate = false",
+            Why::JobNode => "its job runs there",
+            Why::NamedHost => "that is the named host, whose cores it may count",
+            Why::Inherited => "its program was executed there",
+            Why::Stopped => "it is stopped",
+            Why::InTransit => "it is moving, or about to",
+            Why::Bound => "it needs this node at present",
+            Why::Tied => "it is too slow apart from the processes that share its memory",
+            Why::Counted => "it has counted the cores of this node, or is about to",
+            Why::Waits => "its program waits for a slot",
+            Why::Drives => "it starts other processes, and waits for them",
+            Why::Helper => "serving it on another node would cost home about as much as running it",
+            Why::Asleep => "it mostly sleeps",
+            Why::Unknown => "the program is new, so it is measured where it is first",
             Why::JustCame => "it moved a moment ago",
-            Why::OneInFlight => "another process is in transit to each better node",
+            Why::BacksOff => "it pauses after its last attempt to move",
+            Why::HasSlot => "its job starts further programs, which will take the free cores",
+            Why::HomeIdle => return format!("{here} has idle cores"),
+            Why::Short => "it may end before a move has paid",
+            Why::Sooner => return self.figures.gain(here),
+            Why::SparesHome => "it computes, and home is spared (--spare-home)",
             Why::Forwarding => "it forwards too many system calls",
+            Why::MemoryShort => return format!("{here} is running out of memory"),
+            Why::Draining => return format!("{here} is draining"),
             Why::HomeDrains => "its home is draining",
         };
         fixed.to_owned()
@@ -181,15 +168,14 @@ impl fmt::Display for Figures {
             self.load,
             mib(self.memory_free)
         )?;
-        if self.here > 0.0 {
+        if self.here > 0.0 && self.here.is_finite() {
             write!(f, ", done in {:.2} s", self.here)?;
         }
         if self.there > 0.0 {
             write!(
                 f,
-                "; best other node: done in {:.2} s, with {:.3} s for the move; cost to other processes: \
-                 {:.3} here, {:.3} there",
-                self.there, self.moving, self.cost_here, self.cost_there
+                "; best other node: done in {:.2} s, with {:.3} s for the move",
+                self.there, self.moving
             )?;
         }
         if self.round_trip > 0.0 {
@@ -215,8 +201,8 @@ mod tests {
         here: 6.0,
         there: 3.1,
         moving: 0.1,
-        cost_here: 90.0,
-        cost_there: 9.0,
+        sending: 0.0,
+        saved: 3.0,
         nodes: 3,
         barred: 1,
         round_trips: 0.0,
@@ -241,7 +227,7 @@ mod tests {
             (1.0, 3.0, "that frees a core on a"),
         ] {
             let decision = Decision {
-                action: Action::Go(NodeId(7)),
+                node: NodeId(7),
                 why: Why::Sooner,
                 figures: Figures {
                     load,
@@ -258,8 +244,7 @@ mod tests {
         assert_eq!(
             FIGURES.to_string(),
             "needs 3.00 s of CPU, 64 MiB, 0 round trips/s; here: load 2.00 per core, 1024 MiB free, done in \
-             6.00 s; best other node: done in 3.10 s, with 0.100 s for the move; cost to other processes: 90.000 \
-             here, 9.000 there; RTT 2.00 ms; eligible nodes: 2 of 3"
+             6.00 s; best other node: done in 3.10 s, with 0.100 s for the move; RTT 2.00 ms; eligible nodes: 2 of 3"
         );
     }
 }

@@ -108,6 +108,12 @@ impl Traffic {
         self.zip(self, |figure, _| figure / seconds)
     }
 
+    /// Multiplies all figures by `seconds`.
+    #[must_use]
+    pub fn times(self, seconds: f64) -> Traffic {
+        self.zip(self, |figure, _| figure * seconds)
+    }
+
     /// Whether a program can have caused this. Jobs report traffic, and may say anything.
     pub fn is_sane(&self) -> bool {
         let figures = [self.round_trips, self.outbound, self.inbound];

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::link::{Link, Links, Measurement, Traffic, has_changed};
+use crate::link::{Link, Links, Measurement, has_changed};
 use crate::load::NodeId;
 
 /// Samples of the round-trip time of which the smallest counts: a busy core delays single ones.
@@ -160,13 +160,8 @@ impl LinkTable {
         Some(node)
     }
 
-    /// Returns the links to `nodes` as they are while `guests` use them: each with its node, and its traffic in a second
-    /// of CPU time.
-    pub fn shared(
-        &self,
-        nodes: impl Iterator<Item = NodeId>,
-        guests: &[(NodeId, Traffic)],
-    ) -> SharedLinks {
+    /// Returns the links to `nodes`, with assumptions for what has not been measured.
+    pub fn to(&self, nodes: impl Iterator<Item = NodeId>) -> HomeLinks {
         let unmeasured = self.unmeasured();
         let idle = |node| {
             let measured = self.measurement(node);
@@ -176,20 +171,8 @@ impl LinkTable {
                 inbound: measured.inbound.unwrap_or(unmeasured.inbound),
             }
         };
-        let mut links: BTreeMap<NodeId, Link> = nodes.map(|node| (node, idle(node))).collect();
-        share(
-            &mut links,
-            guests,
-            |link| &mut link.outbound,
-            |of| of.outbound,
-        );
-        share(
-            &mut links,
-            guests,
-            |link| &mut link.inbound,
-            |of| of.inbound,
-        );
-        SharedLinks { links, unmeasured }
+        let links = nodes.map(|node| (node, idle(node))).collect();
+        HomeLinks { links, unmeasured }
     }
 
     fn unmeasured(&self) -> Link {
@@ -212,39 +195,14 @@ impl LinkTable {
     }
 }
 
-/// Lowers one direction of each link to what a guest gets of it. The guests of a node share its link, and all guests share
-/// home's own interface, which is taken to be as fast as the fastest link.
-fn share(
-    links: &mut BTreeMap<NodeId, Link>,
-    guests: &[(NodeId, Traffic)],
-    rate: fn(&mut Link) -> &mut f64,
-    demand: fn(&Traffic) -> f64,
-) {
-    let interface = links
-        .values_mut()
-        .map(|link| *rate(link))
-        .fold(0.0, f64::max);
-    let mut of_node: BTreeMap<NodeId, f64> = BTreeMap::new();
-    for (node, traffic) in guests {
-        if let Some(link) = links.get_mut(node) {
-            *of_node.entry(*node).or_default() += demand(traffic).min(*rate(link));
-        }
-    }
-    let of_interface = interface / (of_node.values().sum::<f64>() / interface).max(1.0);
-    for (node, link) in links {
-        let (rate, wanted) = (rate(link), of_node.get(node).copied().unwrap_or(0.0));
-        *rate = (*rate / (wanted / *rate).max(1.0)).min(of_interface);
-    }
-}
-
 /// The links of one home node at one moment.
 #[derive(Debug, Clone)]
-pub struct SharedLinks {
+pub struct HomeLinks {
     links: BTreeMap<NodeId, Link>,
     unmeasured: Link,
 }
 
-impl Links for SharedLinks {
+impl Links for HomeLinks {
     fn between(&self, _: NodeId, host: NodeId) -> Link {
         self.links.get(&host).copied().unwrap_or(self.unmeasured)
     }
@@ -279,31 +237,10 @@ mod tests {
 
     #[test]
     fn an_unmeasured_link_counts_as_a_bad_one() {
-        let link = |table: &LinkTable| table.shared([].into_iter(), &[]).between(HOME, NodeId(99));
+        let link = |table: &LinkTable| table.to([].into_iter()).between(HOME, NodeId(99));
         assert_eq!(link(&LinkTable::default()), UNMEASURED);
         let table = measured(&[(1, 125e6), (20, 12.5e6), (1, 125e6)]);
         assert_eq!(link(&table), Link::new(20.0, 100.0));
-    }
-
-    #[test]
-    fn guests_share_their_link_and_the_interface_of_home() {
-        let table = measured(&[(1, 1e8), (1, 1e8), (1, 1e6)]);
-        let reads = |node, outbound| {
-            (
-                NodeId(node),
-                Traffic {
-                    outbound,
-                    ..Traffic::default()
-                },
-            )
-        };
-        let rates = |guests: &[_]| {
-            let links = table.shared((1..4).map(NodeId), guests);
-            [1, 2, 3].map(|node| links.between(HOME, NodeId(node)).outbound)
-        };
-        assert_eq!(rates(&[reads(1, 1e7), reads(3, 1e9)]), [1e8, 1e8, 1e6]);
-        assert_eq!(rates(&[reads(3, 1e9), reads(3, 1e6)]), [1e8, 1e8, 5e5]);
-        assert_eq!(rates(&[reads(1, 1e9), reads(2, 1e9)]), [5e7, 5e7, 1e6]);
     }
 
     #[test]

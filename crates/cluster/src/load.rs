@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::tuning::{MEMORY_AMPLE, MEMORY_LASTS_SECONDS, MEMORY_RESERVE, PRESSURE_MAX};
+
 /// Version of the datagrams between nodes.
 pub const VERSION: u16 = 2;
 /// Version of a runtime's setup and of images: nodes that differ in it exchange no processes.
@@ -119,6 +121,36 @@ impl Load {
     /// Memory in use, in bytes.
     pub fn memory_used(&self) -> u64 {
         self.memory.saturating_sub(self.memory_free)
+    }
+
+    /// Free memory that can be used, in bytes. There is none while processes wait for memory, unless it is ample.
+    pub(crate) fn memory_usable(&self) -> f64 {
+        let free = self.memory_free as f64;
+        match self.memory_pressure > PRESSURE_MAX && free < MEMORY_AMPLE * self.memory as f64 {
+            true => 0.0,
+            false => free,
+        }
+    }
+
+    /// Bytes that guests must leave free.
+    pub(crate) fn memory_reserve(&self) -> f64 {
+        self.memory as f64 * MEMORY_RESERVE
+    }
+
+    /// Usable memory beyond that; negative if the reserve is touched.
+    pub(crate) fn memory_spare(&self) -> f64 {
+        self.memory_usable() - self.memory_reserve()
+    }
+
+    /// Whether a process with so much `memory` leaves the node its reserve.
+    pub(crate) fn fits(&self, memory: u64) -> bool {
+        self.memory_spare() >= memory as f64
+    }
+
+    /// Whether that lasts for some time, if the process grows by `growth` bytes a second.
+    pub(crate) fn lasts(&self, memory: u64, growth: f64) -> bool {
+        let grows = (f64::from(self.memory_growth) + growth) * MEMORY_LASTS_SECONDS;
+        self.memory_spare() >= memory as f64 + grows
     }
 
     /// Names the first field that no honest node sends. Vectors come from the network; a vector

@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use crate::load::{Known, NodeId};
-use crate::settings::Settings;
+use crate::tuning::{PACE_AT_FIRST, PACE_MIN, REACTION_SECONDS};
 
 /// Half-life of the growth estimate, in seconds: after this time half of it comes from newer
 /// samples.
@@ -26,6 +26,38 @@ const KEEP: Duration = Duration::from_secs(30);
 const DEPARTS_WITHIN: Duration = Duration::from_secs(10);
 /// Longest time without any progress after which a process in transit is no longer waited for.
 const COMES_WITHIN: Duration = Duration::from_secs(600);
+
+/// How long it takes until an eviction has freed memory.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Foresight {
+    /// Seconds from a measurement until an order because of it takes effect.
+    pub reaction: f64,
+    /// Bytes a second at which memory follows a process, and becomes free on its old node.
+    pub pace: f64,
+}
+
+impl Default for Foresight {
+    fn default() -> Foresight {
+        Foresight {
+            reaction: REACTION_SECONDS,
+            pace: PACE_AT_FIRST,
+        }
+    }
+}
+
+impl Foresight {
+    /// Takes in the measured [pace](Footprints::pace).
+    pub(crate) fn follows(&mut self, pace: Option<f64>) {
+        if let Some(pace) = pace.filter(|pace| pace.is_finite()) {
+            self.pace = pace.max(PACE_MIN);
+        }
+    }
+
+    /// Seconds until so many bytes of `memory` have left.
+    pub(crate) fn ahead(&self, memory: u64) -> f64 {
+        self.reaction + memory as f64 / self.pace
+    }
+}
 
 /// One sample of a process.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -205,7 +237,7 @@ impl Footprints {
 
     /// Counts memory in transit to a node as if it had arrived, with its growth until then; and the
     /// growth of processes there if that is more than the node has reported.
-    pub fn expect(&self, known: &mut Known, settings: &Settings) {
+    pub fn expect(&self, known: &mut Known, foresight: &Foresight) {
         let Known { load, taken } = known;
         let is_there = |print: &&Footprint| {
             print.here == load.node && print.way.is_none_or(|way| way.over.is_some())
@@ -213,7 +245,7 @@ impl Footprints {
         let there = self.known.values().filter(is_there);
         let of_known: f64 = there.map(Footprint::growth).sum();
         let (memory, growth) = self.coming(load.node, *taken);
-        let grows = growth * memory as f64 / settings.usher_pace;
+        let grows = growth * memory as f64 / foresight.pace;
         load.memory_free = load
             .memory_free
             .saturating_sub(memory.saturating_add(grows as u64));
@@ -430,16 +462,16 @@ mod tests {
         prints.see(7, seen(A, false, 100), at(0));
         prints.see(7, seen(A, false, 150), at(500));
         prints.leaves(7, B, at(500));
-        let settings = Settings {
-            usher_pace: (150 * MIB) as f64,
-            ..Settings::default()
+        let foresight = Foresight {
+            pace: (150 * MIB) as f64,
+            ..Foresight::default()
         };
         let mut known = Known {
             load: crate::load::tests::idle(B.0),
             taken: at(500),
         };
         let before = known.load.memory_free;
-        prints.expect(&mut known, &settings);
+        prints.expect(&mut known, &foresight);
         assert_eq!(known.load.memory_growth, (100 * MIB) as f32);
         assert_eq!(before - known.load.memory_free, 250 * MIB);
     }
@@ -464,7 +496,7 @@ mod tests {
             load: crate::load::tests::idle(B.0),
             taken: at(0),
         };
-        prints.expect(&mut known, &Settings::default());
+        prints.expect(&mut known, &Foresight::default());
         assert_eq!(known.load.memory_free, 0);
         assert!(known.load.memory_growth.is_finite());
     }

@@ -1,27 +1,14 @@
-//! Drives the [policy of moves](crate::migration) for the processes of one home, round by round: for a node daemon, and for a
+//! Drives the [evictions](crate::evictions) of the processes of one home, round by round: for a node daemon, and for a
 //! private cluster with limits on memory. The caller samples processes and nodes, and carries out the orders.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rand::Rng;
-
+use crate::backoff::Backoff;
+use crate::evictions::{Order, Resident, Step, evict};
 use crate::link::Links;
 use crate::load::{Known, NodeId};
-use crate::memory_in_transit::{Footprints, Seen};
-use crate::migration::{Order, Running, Step, leave};
-use crate::settings::Settings;
-
-/// A move that has been ordered, and whose outcome is not known yet.
-#[derive(Debug, Clone, Copy)]
-pub struct Flight<T> {
-    /// The node that the process leaves.
-    pub from: NodeId,
-    /// Its next one.
-    pub to: NodeId,
-    /// What the caller notes about the move.
-    pub note: T,
-}
+use crate::memory_in_transit::{Footprints, Foresight, Seen};
 
 /// The nodes as the processes of one of them see them. Memory in transit must have been [counted](Moves::expect).
 pub struct View<'a> {
@@ -31,31 +18,21 @@ pub struct View<'a> {
     pub others: &'a [Known],
     /// Links between homes and hosts.
     pub links: &'a dyn Links,
-    /// Number of nodes in the cluster, known or not.
-    pub nodes: usize,
     /// Present time.
     pub now: Duration,
 }
 
 /// The moves that are under way, and the memory that they carry.
-#[derive(Debug)]
-pub struct Moves<T> {
+#[derive(Debug, Default)]
+pub struct Moves {
     prints: Footprints,
-    flights: BTreeMap<u64, Flight<T>>,
+    /// The processes whose orders are being carried out, and those that could not move.
+    under_way: BTreeSet<u64>,
+    backoffs: BTreeMap<u64, Backoff>,
     last_round: Duration,
 }
 
-impl<T> Default for Moves<T> {
-    fn default() -> Self {
-        Moves {
-            prints: Footprints::default(),
-            flights: BTreeMap::new(),
-            last_round: Duration::ZERO,
-        }
-    }
-}
-
-impl<T> Moves<T> {
+impl Moves {
     /// Takes in one sample of a process.
     pub fn see(&mut self, process: u64, seen: Seen, now: Duration) {
         self.prints.see(process, seen, now);
@@ -66,68 +43,73 @@ impl<T> Moves<T> {
         &self.prints
     }
 
-    /// Ends a round of samples, and tells the `settings` how fast memory moves. Returns the time since the last round.
+    /// Ends a round of samples, and tells the `foresight` how fast memory moves. Returns the time since the last round.
     pub fn end_round(
         &mut self,
         lives: impl Fn(u64) -> bool,
-        settings: &mut Settings,
+        foresight: &mut Foresight,
         now: Duration,
     ) -> Duration {
+        self.backoffs.retain(|process, _| lives(*process));
         self.prints.looked(lives, now);
-        settings.follows(self.prints.pace());
+        foresight.follows(self.prints.pace());
         now.saturating_sub(std::mem::replace(&mut self.last_round, now))
     }
 
     /// Counts the memory in transit to a node as if it had arrived. Do this anew after each order.
-    pub fn expect(&self, known: &mut Known, settings: &Settings) {
-        self.prints.expect(known, settings);
+    pub fn expect(&self, known: &mut Known, foresight: &Foresight) {
+        self.prints.expect(known, foresight);
     }
 
     /// Decides which of the `processes` of one node leave it.
     pub fn decide(
         &self,
         view: &View<'_>,
-        processes: &[Running<'_>],
-        settings: &Settings,
-        random: &mut impl Rng,
+        processes: &[Resident<'_>],
+        foresight: Foresight,
     ) -> Vec<Order> {
         let here = &view.here.load;
-        let leaving = self.flights().filter(|flight| flight.from == here.node);
-        let step = Step {
+        evict(&Step {
             here,
             processes,
             known: view.others,
             links: view.links,
-            nodes: view.nodes,
-            in_flight: &Vec::from_iter(leaving.map(|flight| flight.to)),
             leaving: self.prints.leaving(here.node, view.here.taken),
+            foresight,
             now: view.now,
-        };
-        leave(&step, settings, random)
+        })
+    }
+
+    /// Whether a process may be ordered to move: it is not under way, and has not failed lately.
+    pub fn may_try(&self, process: u64, now: Duration) -> bool {
+        !self.is_under_way(process) && self.backoffs.get(&process).is_none_or(|it| it.until <= now)
     }
 
     /// Records that an order is carried out.
-    pub fn depart(&mut self, process: u64, flight: Flight<T>, now: Duration) {
-        self.prints.leaves(process, flight.to, now);
-        self.flights.insert(process, flight);
+    pub fn depart(&mut self, process: u64, to: NodeId, now: Duration) {
+        self.prints.leaves(process, to, now);
+        self.under_way.insert(process);
     }
 
-    /// Records the outcome of an order, and returns its flight.
-    pub fn land(&mut self, process: u64, has_moved: bool) -> Option<Flight<T>> {
-        if !has_moved {
+    /// Records the outcome of an order.
+    pub fn land(&mut self, process: u64, has_moved: bool, now: Duration) {
+        self.under_way.remove(&process);
+        if has_moved {
+            self.backoffs.remove(&process);
+        } else {
             self.prints.stays(process);
+            self.backoffs.entry(process).or_default().count_attempt(now);
         }
-        self.flights.remove(&process)
     }
 
-    /// Returns the move of a process, if one is under way.
-    pub fn flight(&self, process: u64) -> Option<&Flight<T>> {
-        self.flights.get(&process)
+    /// Whether an order for a process is being carried out.
+    pub fn is_under_way(&self, process: u64) -> bool {
+        self.under_way.contains(&process)
     }
 
-    /// Returns all moves that are under way.
-    pub fn flights(&self) -> impl Iterator<Item = &Flight<T>> {
-        self.flights.values()
+    /// Returns the number of such orders.
+    pub fn under_way(&self) -> usize {
+        self.under_way.len()
     }
 }
 
@@ -142,12 +124,12 @@ mod tests {
     #[test]
     fn room_is_taken_from_an_order_until_that_fails() {
         let (from, to, now) = (NodeId(2), NodeId(3), Duration::from_secs(1));
-        let free = |moves: &Moves<()>| {
+        let free = |moves: &Moves| {
             let mut known = Known {
                 load: Load::idle(to, 400 * MIB),
                 taken: now,
             };
-            moves.expect(&mut known, &Settings::default());
+            moves.expect(&mut known, &Foresight::default());
             known.load.memory_free
         };
         let mut moves = Moves::default();
@@ -161,9 +143,10 @@ mod tests {
             Duration::ZERO,
         );
         assert_eq!(free(&moves), 400 * MIB);
-        moves.depart(7, Flight { from, to, note: () }, now);
+        moves.depart(7, to, now);
         assert_eq!(free(&moves), 100 * MIB);
-        assert!(moves.land(7, false).is_some());
+        moves.land(7, false, now);
+        assert!(!moves.may_try(7, now) && moves.may_try(7, 2 * now));
         assert_eq!(free(&moves), 400 * MIB);
     }
 }

@@ -9,221 +9,84 @@
 //! process, are larger than the one at which ushering begins: so nothing moves to and fro. If no
 //! such node exists because all grow too fast, the process goes where memory lasts for at least
 //! twice the time: two growing processes are better off apart, one alone gains nothing.
-//!
-//! While processes wait for memory (pressure) free memory counts as none, whatever the reason.
 
-use std::collections::BTreeMap;
-
-use rand::Rng;
-
-use crate::candidates::pressed;
+use crate::evictions::{Order, Plan, Resident, Step};
 use crate::explanation::Why;
-use crate::load::{Known, NodeId};
-use crate::migration::{Order, Running, Step, to_best};
-use crate::settings::Settings;
+use crate::load::Known;
+use crate::tuning::MEMORY_LOW;
 
 /// Most processes for which a place is sought in one step: the next step continues.
 const TRIES_MAX: usize = 64;
 
-/// Decisions of this step.
-#[derive(Debug, Default)]
-struct Plan {
-    orders: Vec<Order>,
-    /// Bytes that leave, and their growth a second.
-    memory: u64,
-    growth: f64,
-    /// Memory and growth promised to each target, with the number of processes.
-    promised: BTreeMap<NodeId, Promise>,
-}
-
-#[derive(Debug, Clone, Copy, Default)]
-struct Promise {
-    memory: u64,
-    growth: f64,
-    processes: u32,
-}
-
 /// Decides what has to leave; nothing while memory suffices.
-pub(crate) fn usher(
-    step: &Step<'_>,
-    movable: &[&Running<'_>],
-    settings: &Settings,
-    random: &mut impl Rng,
-) -> Vec<Order> {
-    let share = |of: f64| step.here.memory as f64 * of;
-    let (low, goal) = (share(settings.memory_low), share(settings.memory_reserve));
+pub(crate) fn usher(step: &Step<'_>) -> Vec<Order> {
     let mut plan = Plan::default();
-    let may_go =
-        |p: &&Running<'_>| p.need.memory > 0 && (p.home != step.here.node || !p.rules.home);
-    let mut left: Vec<&Running<'_>> = movable.iter().copied().filter(may_go).collect();
-    let all: u64 = left
-        .iter()
-        .map(|p| p.need.memory)
-        .fold(0, u64::saturating_add);
-    if !is_due(step, all, low, settings) {
+    let mut left = Vec::from_iter(step.processes.iter().filter(|it| it.usage.memory > 0));
+    let all = left.iter().map(|it| it.usage.memory);
+    if !is_due(step, all.fold(0, u64::saturating_add)) {
         return Vec::new();
     }
     for _ in 0..TRIES_MAX {
-        if missing(step, &plan, None, goal, settings) <= 0.0 {
+        if missing(step, &plan, None) <= 0.0 {
             break;
         }
         // Guests first. The smallest that suffices; if none does, the largest.
-        let order = |p: &&Running<'_>| {
-            let enough = missing(step, &plan, Some(p), goal, settings) <= 0.0;
-            let memory = p.need.memory;
+        let order = |it: &Resident<'_>| {
+            let (enough, memory) = (missing(step, &plan, Some(it)) <= 0.0, it.usage.memory);
             let by_memory = if enough { memory } else { u64::MAX - memory };
-            (p.home == step.here.node, !enough, by_memory, p.process)
+            (it.home == step.here.node, !enough, by_memory, it.process)
         };
-        let Some(at) = (0..left.len()).min_by_key(|at| order(&left[*at])) else {
+        let Some(at) = (0..left.len()).min_by_key(|at| order(left[*at])) else {
             break;
         };
         let process = left.swap_remove(at);
-        if let Some((node, order)) = to_room(step, process, &plan, settings, random) {
-            plan.add(process, node, order);
+        if let Some(order) = to_room(step, process, &plan) {
+            plan.add(process, order);
         }
     }
     // A smaller set has left sooner: there may still be time.
-    match is_due(step, plan.memory, low, settings) {
+    match is_due(step, plan.memory) {
         true => plan.orders,
         false => Vec::new(),
     }
 }
 
-/// Whether less than `low` bytes would be free by the time that `memory` bytes have left, if they
-/// began only now and took no memory with them.
-fn is_due(step: &Step<'_>, memory: u64, low: f64, settings: &Settings) -> bool {
-    let goes = memory.saturating_add(step.leaving);
-    let grown = f64::from(step.here.memory_growth) * settings.usher_ahead(goes);
-    free(step, settings) + (step.leaving as f64) < low + grown
+/// Whether too little would be free by the time that `memory` bytes have left, if they began only now and took no memory with them.
+fn is_due(step: &Step<'_>, memory: u64) -> bool {
+    let (here, goes) = (step.here, memory.saturating_add(step.leaving));
+    let grown = f64::from(here.memory_growth) * step.foresight.ahead(goes);
+    here.memory_usable() + (step.leaving as f64) < here.memory as f64 * MEMORY_LOW + grown
 }
 
-/// Free memory that can be used here, in bytes.
-fn free(step: &Step<'_>, settings: &Settings) -> f64 {
-    match pressed(step.here, settings) {
-        true => 0.0,
-        false => step.here.memory_free as f64,
-    }
-}
-
-/// Bytes that are missing for `floor` bytes to be free when all planned moves are done, and `more`
-/// as well.
-fn missing(
-    step: &Step<'_>,
-    plan: &Plan,
-    more: Option<&Running<'_>>,
-    floor: f64,
-    settings: &Settings,
-) -> f64 {
-    let more = more.map_or((0, 0.0), |p| (p.need.memory, p.growth));
-    let goes = plan
-        .memory
-        .saturating_add(more.0)
-        .saturating_add(step.leaving);
+/// Bytes that are missing for the node's reserve to be free when all planned moves are done, and `more` as well.
+fn missing(step: &Step<'_>, plan: &Plan, more: Option<&Resident<'_>>) -> f64 {
+    let (memory, growth) = more.map_or((0, 0.0), |it| (it.usage.memory, it.growth));
+    let goes = (plan.memory.saturating_add(memory)).saturating_add(step.leaving);
     // A departed process grows elsewhere, but its memory is still here until all has followed.
-    let growth = f64::from(step.here.memory_growth);
-    let others = (growth - plan.growth - more.1).max(0.0);
-    let until_then = growth * settings.usher_ahead
-        + others * (settings.usher_ahead(goes) - settings.usher_ahead);
-    floor + until_then - free(step, settings) - goes as f64
+    let (all, reaction) = (f64::from(step.here.memory_growth), step.foresight.reaction);
+    let others = (all - plan.growth - growth).max(0.0);
+    let until_then = all * reaction + others * (step.foresight.ahead(goes) - reaction);
+    until_then - step.here.memory_spare() - goes as f64
 }
 
-/// A node as it would be with a process.
-struct Target {
-    /// Free memory beyond the node's reserve, in bytes; negative if the reserve is touched.
-    free: f64,
-    growth: f64,
-    /// Seconds for which that memory has to last.
-    ahead: f64,
-}
-
-impl Target {
-    fn of(
-        step: &Step<'_>,
-        known: &Known,
-        process: &Running<'_>,
-        promise: Promise,
-        settings: &Settings,
-    ) -> Target {
-        let node = &known.load;
-        let memory = process.need.memory.saturating_add(promise.memory);
-        let reserve = node.memory as f64 * settings.memory_reserve;
-        let free = node.memory_free as f64 - memory as f64 - reserve;
-        Target {
-            free: if pressed(node, settings) { -1.0 } else { free },
-            growth: f64::from(node.memory_growth) + process.growth + promise.growth,
-            ahead: settings.usher_ahead(memory) + known.age(step.now).as_secs_f64(),
-        }
-    }
-
-    /// Whether the node is not in need then, for twice as long as a move takes: else it would soon
-    /// send the process away again, or another one, perhaps back.
-    fn has_room(&self) -> bool {
-        self.free >= 2.0 * self.growth * self.ahead
-    }
-
-    /// Whether memory there lasts twice as long as here.
-    fn lasts_longer(&self, step: &Step<'_>, settings: &Settings) -> bool {
-        let here = free(step, settings) / f64::from(step.here.memory_growth);
-        self.free >= 0.0 && self.free / self.growth >= 2.0 * here
-    }
-}
-
-/// An order to go where there is room, with its target; `None` if no known node has any.
-fn to_room(
-    step: &Step<'_>,
-    process: &Running<'_>,
-    plan: &Plan,
-    settings: &Settings,
-    random: &mut impl Rng,
-) -> Option<(NodeId, Order)> {
-    let target = |known: &Known| {
-        let promise = plan.promise(known.load.node);
-        Target::of(step, known, process, promise, settings)
+/// An order to go where there is room; `None` if no known node has any.
+fn to_room(step: &Step<'_>, process: &Resident<'_>, plan: &Plan) -> Option<Order> {
+    let spare = |known: &Known| known.load.memory_spare() - process.usage.memory as f64;
+    let growth = |known: &Known| f64::from(known.load.memory_growth) + process.growth;
+    // For twice as long as a move takes. Otherwise it would soon send the process away again, or another one, perhaps back.
+    let has_room = |known: &Known| {
+        let coming = (process.usage.memory).saturating_add(plan.bytes_for(known.load.node));
+        let ahead = step.foresight.ahead(coming) + known.age(step.now).as_secs_f64();
+        spare(known) >= 2.0 * growth(known) * ahead
     };
-    let places_where = |is_right: &dyn Fn(&Target) -> bool| -> Vec<Known> {
-        let places = step.places(process);
-        let right = places.filter(|known| is_right(&target(known)));
-        right.map(|known| plan.as_if_done(known)).collect()
+    let lasts_longer = |known: &Known| {
+        let here = step.here.memory_usable() / f64::from(step.here.memory_growth);
+        spare(known) >= 0.0 && spare(known) / growth(known) >= 2.0 * here
     };
-    let mut places = places_where(&Target::has_room);
     // One at a time: the state of the target after the move is not known yet.
-    if places.is_empty() && plan.orders.is_empty() && step.leaving == 0 {
-        places = places_where(&|target: &Target| target.lasts_longer(step, settings));
-    }
-    to_best(
-        step,
-        process,
-        Why::MemoryShort,
-        places.iter(),
-        &[],
-        settings,
-        random,
-    )
-}
-
-impl Plan {
-    fn promise(&self, node: NodeId) -> Promise {
-        self.promised.get(&node).copied().unwrap_or_default()
-    }
-
-    /// The node as it is when everything promised has arrived.
-    fn as_if_done(&self, known: &Known) -> Known {
-        let promise = self.promise(known.load.node);
-        let mut known = *known;
-        known.load.memory_free = known.load.memory_free.saturating_sub(promise.memory);
-        known.load.runnable += promise.processes as f32;
-        known
-    }
-
-    fn add(&mut self, process: &Running<'_>, to: NodeId, order: Order) {
-        self.memory = self.memory.saturating_add(process.need.memory);
-        self.growth += process.growth;
-        let promise = self.promised.entry(to).or_default();
-        promise.memory = promise.memory.saturating_add(process.need.memory);
-        promise.growth += process.growth;
-        promise.processes += 1;
-        self.orders.push(order);
-    }
+    let is_first = plan.orders.is_empty() && step.leaving == 0;
+    let relief = || is_first.then(|| step.send(process, Why::MemoryShort, plan, lasts_longer))?;
+    (step.send(process, Why::MemoryShort, plan, has_room)).or_else(relief)
 }
 
 #[cfg(test)]
@@ -231,22 +94,13 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::candidates::Rules;
-    use crate::explanation::Action;
-    use crate::load::Load;
+    use crate::evictions::evict;
+    use crate::evictions::tests::{MIB, known, resident, step};
     use crate::load::tests::idle;
-    use crate::migration::leave;
-    use crate::migration::tests::{MIB, known, running, step};
-    use crate::random::Random;
+    use crate::load::{Load, NodeId};
 
     fn orders(step: &Step<'_>) -> Vec<(u64, NodeId)> {
-        let orders = leave(step, &Settings::default(), &mut Random::new(1));
-        let short = orders.iter().filter(|o| o.decision.why == Why::MemoryShort);
-        let gone = short.filter_map(|o| match o.decision.action {
-            Action::Go(node) => Some((o.process, node)),
-            Action::Stay => None,
-        });
-        gone.collect()
+        Vec::from_iter(evict(step).iter().map(|it| (it.process, it.decision.node)))
     }
 
     /// A node with `all` and `free` memory in MiB.
@@ -258,18 +112,17 @@ mod tests {
         }
     }
 
-    fn process(number: u64, home: u64, mib: u64, rules: &Rules) -> Running<'_> {
-        let mut process = running(number, home, rules);
-        process.need.memory = mib * MIB;
+    fn process(number: u64, home: u64, mib: u64) -> Resident<'static> {
+        let mut process = resident(number, home);
+        process.usage.memory = mib * MIB;
         process
     }
 
     #[test]
     fn guests_leave_first_and_as_few_as_suffice() {
-        let rules = Rules::default();
         let full = node(1, 1000, 10);
-        let guest = process(10, 9, 40, &rules);
-        let own = process(11, 1, 300, &rules);
+        let guest = process(10, 9, 40);
+        let own = process(11, 1, 300);
         let room = [known(node(2, 1000, 900)), known(node(3, 1000, 900))];
         let both = [own, guest];
         let gone: Vec<u64> = orders(&step(&full, &both, &room))
@@ -277,7 +130,7 @@ mod tests {
             .map(|o| o.0)
             .collect();
         assert_eq!(gone, [10, 11]);
-        let suffices = [own, process(10, 9, 80, &rules), process(12, 9, 500, &rules)];
+        let suffices = [own, process(10, 9, 80), process(12, 9, 500)];
         let gone: Vec<u64> = orders(&step(&full, &suffices, &room))
             .iter()
             .map(|o| o.0)
@@ -291,9 +144,8 @@ mod tests {
 
     #[test]
     fn departing_memory_counts_as_free() {
-        let rules = Rules::default();
         let full = node(1, 1000, 10);
-        let both = [process(10, 1, 100, &rules), process(11, 1, 200, &rules)];
+        let both = [process(10, 1, 100), process(11, 1, 200)];
         let room = [known(node(2, 1000, 900))];
         let mut now = step(&full, &both, &room);
         assert_eq!(orders(&now), [(10, NodeId(2))]);
@@ -303,9 +155,8 @@ mod tests {
 
     #[test]
     fn a_node_that_fills_is_left_before_it_is_full() {
-        let rules = Rules::default();
         let mut filling = node(1, 1000, 300);
-        let mut both = [process(10, 1, 300, &rules), process(11, 1, 400, &rules)];
+        let mut both = [process(10, 1, 300), process(11, 1, 400)];
         let room = [known(node(2, 4000, 4000))];
         assert!(orders(&step(&filling, &both, &room)).is_empty());
         filling.memory_growth = (140 * MIB) as f32;
@@ -324,14 +175,9 @@ mod tests {
 
     #[test]
     fn pressure_alone_is_a_reason_and_such_a_node_gets_nothing() {
-        let rules = Rules::default();
-        let mut pressed = node(1, 1000, 700);
+        let mut pressed = node(1, 1000, 400);
         pressed.memory_pressure = 0.3;
-        let own = [
-            process(10, 1, 50, &rules),
-            process(11, 1, 90, &rules),
-            process(12, 1, 400, &rules),
-        ];
+        let own = [process(10, 1, 50), process(11, 1, 90), process(12, 1, 400)];
         let room = [known(node(2, 1000, 900))];
         assert_eq!(orders(&step(&pressed, &own, &room)), [(11, NodeId(2))]);
         let as_well = [known(Load {
@@ -343,9 +189,8 @@ mod tests {
 
     #[test]
     fn several_go_to_one_node_while_its_room_lasts() {
-        let rules = Rules::default();
         let full = node(1, 1000, 0);
-        let many: Vec<Running<'_>> = (0..6).map(|n| process(n, 1, 30, &rules)).collect();
+        let many: Vec<Resident<'_>> = (0..6).map(|n| process(n, 1, 30)).collect();
         let two = [known(node(2, 1000, 150)), known(node(3, 1000, 115))];
         let gone = orders(&step(&full, &many, &two));
         let to = |node| gone.iter().filter(|o| o.1 == NodeId(node)).count();
@@ -353,18 +198,31 @@ mod tests {
     }
 
     #[test]
-    fn processes_kept_at_home_or_locked_stay() {
-        let home = Rules {
-            home: true,
-            ..Rules::default()
-        };
-        let locked = Rules {
-            locked: true,
-            ..Rules::default()
-        };
-        let full = node(1, 1000, 0);
-        let kept = [process(10, 1, 300, &home), process(11, 1, 300, &locked)];
-        assert!(orders(&step(&full, &kept, &[known(node(2, 1000, 900))])).is_empty());
+    fn a_process_that_may_use_no_host_stays() {
+        let kept = [Resident {
+            allowed: Some(&[]),
+            ..process(10, 1, 300)
+        }];
+        assert!(
+            orders(&step(
+                &node(1, 1000, 0),
+                &kept,
+                &[known(node(2, 1000, 900))]
+            ))
+            .is_empty()
+        );
+    }
+
+    #[test]
+    fn pressure_is_no_reason_while_most_memory_is_free() {
+        let (pressed, own) = (
+            Load {
+                memory_pressure: 0.14,
+                ..node(1, 23_000, 22_000)
+            },
+            [process(10, 1, 90)],
+        );
+        assert!(orders(&step(&pressed, &own, &[known(node(2, 1000, 900))])).is_empty());
     }
 
     /// A random node: MiB in all and free, MiB a second by which it grows.
@@ -391,13 +249,11 @@ mod tests {
             sizes in proptest::collection::vec((1u64..1000, 0u64..50, any::<bool>()), 1..12),
             leaving in 0u64..500,
         ) {
-            let rules = Rules::default();
-            let settings = Settings::default();
             let full = of(1, full);
             let others: Vec<Known> =
                 others.iter().zip(2..).map(|(o, number)| known(of(number, *o))).collect();
-            let processes: Vec<Running<'_>> = sizes.iter().zip(10..).map(|((mib, growth, own), number)| {
-                let mut p = process(number, if *own { 1 } else { 99 }, *mib, &rules);
+            let processes: Vec<Resident<'_>> = sizes.iter().zip(10..).map(|((mib, growth, own), number)| {
+                let mut p = process(number, if *own { 1 } else { 99 }, *mib);
                 p.growth = (growth * MIB) as f64;
                 p.home_load = (!own).then(|| known(of(99, (100, 0, 0, 1))));
                 p
@@ -410,23 +266,23 @@ mod tests {
             asked.dedup();
             prop_assert_eq!(asked.len(), gone.len());
             for known in &others {
-                let come: Vec<&Running<'_>> = processes.iter()
+                let come: Vec<&Resident<'_>> = processes.iter()
                     .filter(|p| gone.contains(&(p.process, known.load.node)))
                     .collect();
                 if come.is_empty() {
                     continue;
                 }
-                prop_assert!(!pressed(&known.load, &settings));
-                let memory: u64 = come.iter().map(|p| p.need.memory).sum();
+                prop_assert!(known.load.memory_usable() > 0.0);
+                let memory: u64 = come.iter().map(|p| p.usage.memory).sum();
                 let mut then = known.load;
-                let reserve = then.memory as f64 * settings.memory_reserve;
+                let reserve = then.memory_reserve();
                 prop_assert!(then.memory_free as f64 >= memory as f64 + reserve);
                 then.memory_free -= memory;
                 then.memory_growth += come.iter().map(|p| p.growth).sum::<f64>() as f32;
-                let there: Vec<Running<'_>> = come.iter().map(|p| **p).collect();
+                let there: Vec<Resident<'_>> = come.iter().map(|p| **p).collect();
                 let back = [self::known(Load { memory_free: full.memory, ..full })];
                 let lasts = |load: &Load| load.memory_free as f64 / f64::from(load.memory_growth);
-                let is_relief = pressed(&full, &settings) || lasts(&then) >= 2.0 * lasts(&full);
+                let is_relief = full.memory_usable() == 0.0 || lasts(&then) >= 2.0 * lasts(&full);
                 let goes_back = !orders(&step(&then, &there, &back)).is_empty();
                 prop_assert!(is_relief || !goes_back, "it would go back");
             }

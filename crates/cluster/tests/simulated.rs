@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use cluster::link::Traffic;
 use cluster::load::Features;
-use cluster::move_budget;
-use cluster::program::{Need, Program};
-use cluster::settings::Settings;
+use cluster::program::Program;
 use cluster::sim::build::Build;
 use cluster::sim::policy::Policy;
 use cluster::sim::report::Outcome;
-use cluster::sim::scenario::{Job, Machine, Plan, Scenario};
+use cluster::sim::scenario::{Job, Machine, Need, Plan, Scenario};
 use cluster::sim::topology::Topology;
 use cluster::sim::world::run;
+use cluster::tuning::{BUDGET_SECONDS, BUDGET_SHARE};
 
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
@@ -30,7 +29,7 @@ fn troubled(seed: u64) -> Scenario {
 }
 
 fn ours(scenario: &Scenario, plan: &Plan) -> Outcome {
-    run(scenario, plan, Policy::Ours, Settings::default())
+    run(scenario, plan, Policy::Ours)
 }
 
 #[test]
@@ -40,7 +39,7 @@ fn every_process_comes_to_an_end() {
         let scenario = troubled(seed);
         let plan = Plan::new(&scenario);
         for policy in [Policy::Ours, Policy::Mosix, Policy::Omniscient] {
-            let o = run(&scenario, &plan, policy, Settings::default());
+            let o = run(&scenario, &plan, policy);
             let jobs = plan.jobs.len() as u64;
             let all = o.done + o.lost + o.never_started + o.unfinished;
             assert_eq!(all, jobs, "SEED={seed} {policy:?}");
@@ -192,7 +191,7 @@ fn every_policy_is_where_it_belongs() {
         ..Scenario::new(100, 5)
     };
     let plan = Plan::new(&scenario);
-    let mean = |policy| run(&scenario, &plan, policy, Settings::default()).mean;
+    let mean = |policy| run(&scenario, &plan, policy).mean;
     let ours = mean(Policy::Ours);
     assert!(ours <= 0.87 * mean(Policy::Mosix));
     assert!(ours < mean(Policy::RoundRobin));
@@ -218,7 +217,7 @@ fn a_far_node_is_used_where_it_helps_and_never_makes_a_crowd_slower() {
         for job in &mut plan.jobs {
             job.need.traffic.round_trips = round_trips;
         }
-        let time = |policy| run(&scenario, &plan, policy, Settings::default()).quantile(1.0);
+        let time = |policy| run(&scenario, &plan, policy).quantile(1.0);
         let ratio = time(Policy::Ours) / time(Policy::Stay);
         assert!(
             ratio <= most + 1e-6,
@@ -295,7 +294,7 @@ fn moves_for_speed_stay_within_the_budget_of_their_home() {
         }
         let o = ours(&Scenario::new(12, seed), &plan);
         let (_, before_last) = o.charges.split_last().expect("some move");
-        let budget = move_budget::BURST + move_budget::SHARE * o.last_move;
+        let budget = BUDGET_SECONDS + BUDGET_SHARE * o.last_move;
         assert!(
             before_last.iter().sum::<f64>() <= budget,
             "SEED={seed}: {:?}",

@@ -9,5 +9,6 @@ pub mod lanes;
 pub mod paths;
 pub mod reason;
 pub mod relay;
+pub mod scheduling;
 pub mod server;
 pub mod slurm;

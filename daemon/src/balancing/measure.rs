@@ -7,7 +7,7 @@ use std::hint::black_box;
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 use node::resources::cpu_quota::Quota;
-use sys::proc_text::stat::{self, Field, Stat};
+use sys::proc_text::stat::{Field, Stat};
 
 use super::pace::{Pace, cpu_of_thread};
 
@@ -150,22 +150,6 @@ fn procs_running() -> u32 {
 fn state_and_cpu(stat: &str) -> Option<(char, u16)> {
     let stat = Stat::of(stat);
     stat.get(Field::State).zip(stat.get(Field::Processor))
-}
-
-/// Whether a thread of process `pid` runs or could, and its parent; `None`: it has ended.
-pub(crate) fn runs_and_parent(pid: i32) -> Option<(bool, i32)> {
-    let text = stat::text(pid);
-    let stat = Stat::of(&text);
-    let (state, parent, threads): (char, _, u64) = (
-        stat.get(Field::State)?,
-        stat.get(Field::Parent)?,
-        stat.get(Field::Threads)?,
-    );
-    Some((
-        // `t`: a program that has been placed stops for its tracer until that has taken the answer.
-        matches!(state, 'R' | 't') || threads != 1 && !running_threads(pid).is_empty(),
-        parent,
-    ))
 }
 
 /// Threads of process `pid` that run or could, each with its CPU.

@@ -11,7 +11,6 @@ use sys::thread::lock;
 
 use super::measure::{Meter, Wanting};
 use super::pace::Pace;
-use super::placement;
 use crate::{Daemon, unix_seconds};
 
 /// Load measurements for each measurement of memory.
@@ -71,8 +70,6 @@ impl OwnLoad {
             runtimes.iter().map(|running| running.pid).collect()
         };
         let wanting = self.meter.sample(&runtimes);
-        let at = self.daemon.began.elapsed();
-        placement::demand(&self.daemon).measure(at);
         self.damped.measure(wanting.all);
         self.recent.push_front(wanting);
         self.recent.truncate(SUSTAINED);

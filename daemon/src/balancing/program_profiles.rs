@@ -1,4 +1,4 @@
-//! Needs of programs, learned from the runs that jobs report, on any node. They are stored in the
+//! Needs of programs, as jobs have learned them. They are stored in the
 //! node's state; if the file cannot be read or written, only experience is lost.
 
 use std::sync::Arc;
@@ -6,9 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use cluster::load::Features;
-use cluster::program::{Basis, Entry, Learned, Need, Program};
-use node::api::daemon::Run;
+use cluster::learned::{Entry, Learned};
 use serde::{Deserialize, Serialize};
 use sys::thread::lock;
 
@@ -19,13 +17,11 @@ use crate::state::State;
 const VERSION: u32 = 1;
 /// Interval at which new knowledge is written.
 const KEEP_EVERY: Duration = Duration::from_secs(10);
-/// Least CPU time in seconds from which a program's traffic is learned.
-const CPU_MIN: f64 = 0.001;
 
 /// Storage of the learned needs in a file.
 #[derive(Debug)]
 pub(crate) struct Keeper {
-    /// Runs that had been learned when it was written last; `None`: it is written no more.
+    /// Its number of changes when it was written last; `None`: it is written no more.
     written: Option<u64>,
     /// Whether the last attempt has failed; logged once.
     has_failed: bool,
@@ -77,40 +73,6 @@ fn text(learned: &Learned) -> anyhow::Result<Vec<u8>> {
     Ok(text)
 }
 
-/// Takes in some runs.
-pub(crate) fn learn(daemon: &Daemon, runs: &[Run]) {
-    let own = lock(&daemon.view)
-        .own
-        .map_or(1.0, |own| f64::from(own.speed));
-    let speed_of = |name: &str| {
-        let id = daemon.id_of(name)?;
-        Some(f64::from(lock(&daemon.view).loads.get(&id)?.0.speed))
-    };
-    let speed = |name: &str| speed_of(name).unwrap_or(own);
-    for run in runs {
-        let program = Program::new(run.executable.as_bytes(), &run.arguments);
-        let need = need(run, own, speed);
-        lock(&daemon.learned).learn(program, need);
-    }
-}
-
-/// In the policy's words: CPU time as on a core of reference speed.
-fn need(run: &Run, own: f64, speed: impl Fn(&str) -> f64) -> Need {
-    let away = run.away.iter().map(|(name, cpu)| cpu * speed(name));
-    let cpu = run.cpu * own + away.sum::<f64>();
-    Need {
-        cpu,
-        memory: run.memory,
-        traffic: run.traffic.per(cpu.max(CPU_MIN)),
-        files: run.files,
-        basis: match run.away.is_empty() {
-            true => Basis::Estimate,
-            false => Basis::Measurement,
-        },
-        features: Features::default(),
-    }
-}
-
 /// Writes again and again what was learned, until the daemon ends.
 pub(crate) fn run(daemon: &Arc<Daemon>) {
     loop {
@@ -136,7 +98,7 @@ impl Keeper {
     /// For needs that have just been read.
     pub(crate) fn new(learned: &Learned) -> Keeper {
         Keeper {
-            written: Some(learned.runs()),
+            written: Some(learned.changes()),
             has_failed: false,
         }
     }
@@ -147,10 +109,10 @@ impl Keeper {
         let written = self.written?;
         let (runs, text) = {
             let learned = lock(learned);
-            if learned.runs() == written {
+            if learned.changes() == written {
                 return None;
             }
-            (learned.runs(), text(&learned))
+            (learned.changes(), text(&learned))
         };
         match text.and_then(|text| state.keep_learned(&text)) {
             Ok(()) => {
@@ -172,26 +134,18 @@ mod tests {
     use std::path::Path;
     use std::sync::Mutex;
 
-    use cluster::link::Traffic;
     use proptest::prelude::*;
 
     use super::*;
 
     fn some() -> Learned {
-        let mut learned = Learned::default();
-        for number in 1..4_u8 {
-            let program = Program::new::<&str>(&[number], &[]);
-            learned.learn(
-                program,
-                Need {
-                    cpu: f64::from(number) / 3.0,
-                    memory: u64::from(number) << 20,
-                    traffic: Traffic::of_round_trips(0.1),
-                    ..Need::default()
-                },
+        let entry = |number: u32| {
+            let text = format!(
+                r#"{{"executable":{number},"shape":2,"cpu":0.{number},"memory":9,"calls":0.1}}"#
             );
-        }
-        learned
+            serde_json::from_str(&text).unwrap()
+        };
+        Learned::of(&[2, 3, 4].map(entry))
     }
 
     #[test]
@@ -279,25 +233,6 @@ mod tests {
         assert_eq!(own.address, "127.0.0.1:17746".parse().ok());
         let (learned, said) = load(&state);
         assert_eq!((learned.programs(), said), (2, None));
-    }
-
-    #[test]
-    fn cpu_time_counts_by_the_speed_of_the_node_where_it_was_used() {
-        let run = Run {
-            executable: "/bin/x".to_owned(),
-            arguments: Vec::new(),
-            cpu: 1.0,
-            away: vec![("fast".to_owned(), 2.0), ("gone".to_owned(), 1.0)],
-            memory: 5,
-            traffic: Traffic::of_round_trips(30.0),
-            files: 0,
-        };
-        let speed = |name: &str| if name == "fast" { 4.0 } else { 2.0 };
-        let need = need(&run, 2.0, speed);
-        assert_eq!(
-            (need.cpu, need.memory, need.traffic.round_trips),
-            (12.0, 5, 2.5)
-        );
     }
 
     proptest! {

@@ -25,7 +25,6 @@ use tokio::time::{Instant as Moment, sleep_until};
 use super::{link_probes, peers};
 use crate::balancing::measure::Wanting;
 use crate::balancing::own_load::OwnLoad;
-use crate::balancing::placement;
 use crate::membership::identity::PublicKey;
 use crate::membership::members::Member;
 use crate::membership::own_address;
@@ -140,7 +139,7 @@ impl Gossip {
             socket,
             began: Instant::now(),
             me,
-            random: placement::random()?,
+            random: crate::random()?,
             board: Board::new(me, WINDOW, true),
             membership: None,
             own: OwnLoad::new(daemon),

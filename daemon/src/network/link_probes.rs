@@ -44,8 +44,12 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
 
 /// Returns the other nodes on which processes of this node run.
 pub(crate) fn used(daemon: &Daemon) -> Vec<NodeId> {
-    let nodes = lock(&daemon.demand).by_node().into_keys();
-    nodes.filter(|node| *node != daemon.me.node_id()).collect()
+    let mut ledger = lock(&daemon.ledger);
+    ledger.expire(daemon.began.elapsed());
+    ledger
+        .used()
+        .filter(|node| *node != daemon.me.node_id())
+        .collect()
 }
 
 /// Probes the link to `member`, and records its throughput. A failure leaves the earlier figures.

@@ -277,6 +277,7 @@ const FIGURES: &[Figure] = &[
             // rate() misses the first move of a series that begins with it.
             for why in [
                 Why::Sooner,
+                Why::SparesHome,
                 Why::MemoryShort,
                 Why::Forwarding,
                 Why::Draining,

@@ -29,7 +29,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
 use super::http::{self, CONNECTION_TIMEOUT, REQUEST_TIMEOUT, says};
-use crate::balancing::balancer;
+use crate::balancing::evictor;
 use crate::{Daemon, STACK_BYTES};
 use guard::{Refusal, Token};
 use history::History;
@@ -174,7 +174,7 @@ impl Web {
         let (daemon, to) = (Arc::clone(&self.daemon), to.to_owned());
         let (done, outcome) = oneshot::channel();
         let started = sys::thread::spawn("web move", STACK_BYTES, move || {
-            let moved = balancer::migrate(process.proxy, pid, &to, "requested on the web page");
+            let moved = evictor::migrate(process.proxy, pid, &to, "requested on the web page");
             let what = format!("process {pid} ({})", process.name);
             let text = match &moved {
                 Ok(()) => format!("{what} has moved to node {to}: by hand, on the web page"),

@@ -1,6 +1,5 @@
 //! `migrate`: processes that a tool wants on another node.
 
-use std::collections::HashMap;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -8,13 +7,12 @@ use node::api::job::{HOME_NODE, Migrated, Sharers};
 use reasons::{Outlook, Reason};
 
 use crate::api::process_list;
-use crate::files::mapped_paths::MappedPaths;
 use crate::hosts::host::Host;
 use crate::inbox::{Destination, Movers, Order, Seen};
 use crate::job::Job;
 use crate::launch;
 use crate::migration::to_host::templates;
-use crate::placement::ask_daemon;
+use crate::placement::offers;
 
 /// Name of the node where a process is done soonest.
 const BEST: &str = "best";
@@ -33,7 +31,7 @@ pub(crate) fn migrate(
     to: &str,
     why: Option<&str>,
 ) -> Result<Migrated, String> {
-    // Only the balancer gives a reason. No move of its own is worth a long pause.
+    // Only the node daemon gives a reason. No move of its own is worth a long pause.
     if let Some(deputy) = why.and_then(|_| job.deputies.deputy(who.pid)) {
         deputy.clock.check().map_err(|why| why.to_string())?;
     }
@@ -105,7 +103,7 @@ fn order(job: &Job, who: Movers, to: &Destination) -> Vec<(i32, Result<(), Reaso
 fn destination(job: &Arc<Job>, pid: i32, to: &str) -> Result<Destination, String> {
     let node = match to {
         "home" => HOME_NODE,
-        BEST => ask_daemon::best(job, pid),
+        BEST => offers::best(job, pid),
         name => job.hosts.nodes.find(name)?,
     };
     if node == HOME_NODE {
@@ -123,23 +121,11 @@ fn send_ahead(job: &Job, pid: i32, all: bool, to: &Arc<Host>) {
     let Ok(seen) = process_list::seen(&job.inbox) else {
         return;
     };
-    let mut files = HashMap::new();
     let stays = |process: &Seen| process.deputy.as_ref().is_some_and(|of| of.is_at(to));
     let movers = seen
         .iter()
         .filter(|of| (all || of.pid == pid) && !stays(of));
-    for process in movers.clone() {
-        match &process.deputy {
-            Some(_) => files.extend(job.mapped.of(process.pid)),
-            None => files.extend(MappedPaths::of(process.pid).identify(job, false)),
-        }
-    }
-    if !files.is_empty() {
-        let files = files.into_iter().collect();
-        job.distribution
-            .copies
-            .during(|| job.files_ahead.send(job.next_placement(), files, to));
-    }
+    launch::send_files(job, movers.clone().map(|process| process.pid), to);
     // The host has to keep the first template until it has got the last.
     let _kept = Vec::from_iter(movers.map(|process| templates::send_ahead(job, process.pid, to)));
 }

@@ -87,7 +87,10 @@ pub(crate) fn describe_one(job: &Job, pid: i32) -> Result<Description, String> {
     let process = process.ok_or_else(|| format!("process {pid} has ended"))?;
     let calls = process.deputy.as_ref();
     let stays = job.journal.earlier_stays(pid).into_iter();
+    let (done, decision) = mpsc::channel();
+    job.inbox.request(Request::Explain { pid, done });
     Ok(Description {
+        decision: decision.recv_timeout(TRACER_TIMEOUT).ok(),
         calls: calls.map_or_else(Vec::new, |deputy| deputy.call_counts().by_name()),
         stays: stays
             .map(|(node, time)| Stay {
@@ -165,6 +168,7 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
         bound: seen.bound.is_some(),
         rests: seen.rests,
         tied: seen.is_tied,
+        cores: seen.cores,
         better: seen.better.map(|node| job.hosts.nodes.name(node)),
         sharing: seen.sharing.clone(),
         exposed: exposed.map(|why| cut(&why)),

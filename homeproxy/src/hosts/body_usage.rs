@@ -1,11 +1,11 @@
-//! CPU time and memory of the bodies on a host, which are asked for when a tool wants to know.
+//! CPU time and memory of the bodies on a host, which are asked for when a tool or the scheduler wants to know.
 //!
 //! A stopped host does not answer, and its lane cannot be given up. So a thread of its own asks, at
 //! most one for each host, and the caller waits for that thread only for a limited time.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use protocol::messages::cpus::CpuQuestion;
 use protocol::messages::procfs::{BodyFile, Doing, Question};
@@ -25,6 +25,8 @@ pub(crate) struct Bodies {
 struct State {
     /// Whether a thread is asking.
     is_asking: bool,
+    /// When it has last ended.
+    answered: Option<Instant>,
     /// Figures by pid at home.
     known: HashMap<i32, Usage>,
     /// Those that [`Bodies::take_new`] has not returned.
@@ -44,6 +46,12 @@ impl Bodies {
             .wait_timeout_while(state, left, |state| state.is_asking);
         let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
         state.known.clone()
+    }
+
+    /// Whether nobody is asking, and the last answer has this `age` or more.
+    pub(crate) fn are_older(&self, age: Duration) -> bool {
+        let state = lock(&self.state);
+        !state.is_asking && state.answered.is_none_or(|at| at.elapsed() >= age)
     }
 
     /// Returns the figures of a body, if they have arrived since the last call.
@@ -97,6 +105,7 @@ impl Bodies {
     fn finish(&self) {
         let mut state = lock(&self.state);
         (state.is_asking, state.new) = (false, state.known.clone());
+        state.answered = Some(Instant::now());
         self.changed.notify_all();
     }
 }

@@ -1,4 +1,4 @@
-//! Tells builds and pools, which spread over all nodes, from the programs that use the named host by their threads. Pure.
+//! Tells builds and runners, which spread over all nodes, from the programs that use the named host by their threads. Pure.
 
 use node::tools::{Kind, Special};
 use sys::invocation::Invocation;
@@ -7,24 +7,29 @@ use super::table::{Found, is_named};
 
 /// They stay at home, and each of their commands is judged.
 const SHELLS: [&str; 8] = ["sh", "ash", "bash", "dash", "ksh", "mksh", "zsh", "fish"];
-/// Programs and scripts that start many processes, but are told no number.
-const LAUNCHERS: [&str; 4] = ["configure", "dpkg-buildpackage", "mpirun", "mpiexec"];
-/// Interpreters, and the words by which their arguments or their script announce a pool or a build. Libraries count their threads
-/// before the pool is made, so what the program does would show it too late.
-const POOLS: [(&[&str], &str); 4] = [
-    (
-        &["python", "pypy"],
-        "multiprocessing ProcessPoolExecutor process_map fork joblib loky n_jobs dask distributed ray pytest compileall pip mesonbuild SCons",
-    ),
-    (
-        &["node", "nodejs"],
-        "child_process fork jest vitest mocha npm npx pnpm yarn",
-    ),
-    (
-        &["R", "Rscript"],
-        "mclapply mcmapply mcparallel makeCluster makeForkCluster doParallel multicore multisession",
-    ),
-    (&["perl", "ruby"], "fork Parallel"),
+/// Programs, scripts and modules that start many processes, but are told no number. They are known by the name that is typed.
+const LAUNCHERS: [&str; 17] = [
+    "configure",
+    "dpkg-buildpackage",
+    "mpirun",
+    "mpiexec",
+    "pytest",
+    "compileall",
+    "pip",
+    "meson",
+    "mesonbuild",
+    "scons",
+    "jest",
+    "vitest",
+    "mocha",
+    "npm",
+    "npx",
+    "pnpm",
+    "yarn",
+];
+/// Each of their scripts is a program of its own.
+const INTERPRETERS: [&str; 8] = [
+    "python", "pypy", "node", "nodejs", "R", "Rscript", "perl", "ruby",
 ];
 
 /// The tools that are above a process.
@@ -35,7 +40,7 @@ pub(super) enum Lineage {
     /// Only its parent, which runs what it has built, one program at a time.
     Cargo,
     GoRun,
-    BuildOrPool,
+    BuildOrRunner,
 }
 
 /// What a new program is to a job with a named host.
@@ -43,21 +48,15 @@ pub(super) enum Lineage {
 pub(crate) enum Nature {
     /// It starts on that host, and counts its cores. With its name, and that of its script.
     Threaded(String),
-    /// It begins a build or a pool.
+    /// It begins a build or a runner.
     Spreads,
     #[default]
     Other,
 }
 
 impl Lineage {
-    /// Judges a new program, which runs these `tools`, and notes what applies below it. `read` returns the text of a script.
-    pub(super) fn enter(
-        &mut self,
-        call: &Invocation,
-        tools: &[Found],
-        is_command: bool,
-        read: impl Fn(&str) -> String,
-    ) -> Nature {
+    /// Judges a new program, which runs these `tools`, and notes what applies below it.
+    pub(super) fn enter(&mut self, call: &Invocation, tools: &[Found], is_command: bool) -> Nature {
         let words = call.words();
         let Some((program, arguments)) = words.split_first() else {
             return Nature::Other;
@@ -79,30 +78,24 @@ impl Lineage {
                         && !is_set("NUM_JOBS")
             }
             Lineage::GoRun => program.contains("/go-build"),
-            Lineage::BuildOrPool => false,
+            Lineage::BuildOrRunner => false,
         };
-        *self = Lineage::BuildOrPool;
+        *self = Lineage::BuildOrRunner;
         if !is_free {
             return Nature::Other;
         }
-        let mut operands = arguments.iter().filter(|word| !word.starts_with('-'));
-        let first = operands.clone().next().map_or("", String::as_str);
-        let pool_words = POOLS.iter().find(|(names, _)| is_among(program, names));
-        let is_pool = pool_words.is_some_and(|(_, sought)| {
-            // The value of an option may come before the script.
-            let script = operands
-                .by_ref()
-                .take(2)
-                .map(|path| read(path))
-                .find(|text| !text.is_empty());
-            arguments
-                .iter()
-                .chain(&script)
-                .any(|text| mentions(text, sought))
-        });
-        if is_pool
-            || is_among(program, &LAUNCHERS)
-            || is_among(first, &LAUNCHERS)
+        let first = arguments.iter().find(|word| !word.starts_with('-'));
+        let (first, is_interpreter) = (
+            first.map_or("", String::as_str),
+            is_among(program, &INTERPRETERS),
+        );
+        // As in `npm-cli.js` or `vitest.mjs`.
+        let script = first
+            .rsplit('/')
+            .next()
+            .and_then(|name| name.strip_suffix("js")?.split(['.', '-']).next());
+        if is_among(program, &LAUNCHERS)
+            || is_among(script.unwrap_or(first), &LAUNCHERS)
             || tools.iter().any(|found| found.tool.drives())
         {
             if has(Special::Cargo) {
@@ -115,23 +108,16 @@ impl Lineage {
         *self = Lineage::None;
         // As in `make -j$(nproc)`.
         let counts_for_others = !is_command
-            && pool_words.is_none()
+            && !is_interpreter
             && tools.iter().any(|found| found.tool.kind == Kind::Counter);
-        match pool_words {
+        match is_interpreter {
             _ if counts_for_others || has(Special::Mosexec) || is_among(program, &SHELLS) => {
                 Nature::Other
             }
-            Some(_) => Nature::Threaded(format!("{program} {first:.256}")),
-            None => Nature::Threaded(program.clone()),
+            true => Nature::Threaded(format!("{program} {first:.256}")),
+            false => Nature::Threaded(program.clone()),
         }
     }
-}
-
-/// Whether `text` has one of the `sought` words as a whole identifier.
-fn mentions(text: &str, sought: &str) -> bool {
-    let sought = Vec::from_iter(sought.split(' '));
-    text.split(|c: char| !c.is_alphanumeric() && c != '_')
-        .any(|word| sought.contains(&word))
 }
 
 #[cfg(test)]
@@ -152,23 +138,20 @@ mod tests {
                 arguments,
                 environment,
             };
-            let read = |path: &str| match path {
-                "pool.py" => "import numpy\nfrom multiprocessing import Pool".to_owned(),
-                "solve.py" => "from numpy import array".to_owned(),
-                _ => String::new(),
-            };
-            nature = lineage.enter(&call, &table.find(&call.words()), depth == 0, read);
+            nature = lineage.enter(&call, &table.find(&call.words()), depth == 0);
         }
         matches!(nature, Nature::Threaded(_))
     }
 
     #[test]
-    fn programs_outside_builds_and_pools_are_threaded() {
+    fn programs_outside_builds_and_runners_are_threaded() {
         for chain in [
             "nproc",
             "sh -c x > timeout 9 xz > xz -T0",
             "python3.11 solve.py",
             "python3 solve.py > ffmpeg",
+            "python3 pip/solve.py --with multiprocessing",
+            "Rscript -e parallel::mclapply(x,f)",
             "cargo test > cargo test > CARGO_PKG_NAME=a target/debug/deps/a-12",
             "go run . > /tmp/go-build12/b001/exe/a",
         ] {
@@ -177,15 +160,15 @@ mod tests {
     }
 
     #[test]
-    fn builds_and_pools_and_all_below_them_are_not() {
+    fn builds_and_runners_and_all_below_them_are_not() {
         for chain in [
             "bash script",
             "sh -c x > nproc",
             "make > sh -c x > xz -T0",
             "/bin/sh ./configure > gcc",
-            "python3 -W ignore pool.py",
+            "node /usr/lib/npm/bin/npm-cli.js test",
+            "python3 /usr/bin/pip3 install x",
             "python3 -m pytest > python3 solve.py",
-            "Rscript -e parallel::mclapply(x,f)",
             "cargo test > CARGO_PKG_NAME=a CARGO_CRATE_NAME=a rustc",
             "cargo test > CARGO_PKG_NAME=a NUM_JOBS=3 build-script-build",
             "cargo nextest run > cargo-nextest nextest run > CARGO_PKG_NAME=a a-12",

@@ -33,10 +33,25 @@ pub(super) fn wish(line: &CommandLine, directory: &Path, read: Read<'_>) -> Opti
         .chain(["GNUmakefile", "makefile", "Makefile"])
         .map(|name| read(&directory.join(name)))
         .find(|text| !text.is_empty())?;
-    let mut assignments = text
-        .lines()
-        .filter(|line| line.trim_start_matches("export ").starts_with(FLAGS));
+    let mut assignments =
+        unconditional(&text).filter(|line| line.trim_start_matches("export ").starts_with(FLAGS));
     assignments.find_map(|line| Wish::in_text(line, &["--jobs", "-j"]))
+}
+
+/// Returns the lines of a makefile outside its conditionals and definitions. Only make knows whether those apply, and it obeys a `-j` in them by itself.
+fn unconditional(makefile: &str) -> impl Iterator<Item = &str> {
+    let mut depth = 0_u32;
+    makefile.lines().filter(move |line| {
+        let mut words = line
+            .split([' ', '\t', '(', '#'])
+            .filter(|word| !["", "export", "override"].contains(word));
+        match words.next().filter(|_| !line.trim_start().starts_with('#')) {
+            Some("ifdef" | "ifndef" | "ifeq" | "ifneq" | "define") => depth += 1,
+            Some("endif" | "endef") => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+        depth == 0
+    })
 }
 
 /// Splits the value of one of the [`VARIABLES`] into options and definitions.

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use cluster::slots::Budget;
 use node::tools::{Kind, Special, Tool};
 
 use super::lineage::Lineage;
@@ -24,8 +25,8 @@ pub(super) struct Scope {
     pub(super) shown: Option<u32>,
     /// A make above has put the job's jobserver into `MAKEFLAGS`.
     pub(super) has_flags: bool,
-    /// The nearest process above, or this one, that a tool has started.
-    pub(super) command: Option<i32>,
+    /// The processes above that a tool has started, and this one if it is such; the nearest last.
+    pub(super) commands: Rc<[i32]>,
     /// The nearest cargo above that has a jobserver of ours.
     pub(super) cargo: Option<i32>,
     /// Why a tool above runs few processes.
@@ -69,6 +70,21 @@ pub(super) enum Treatment {
 }
 
 impl Scope {
+    /// Returns the scope of process `pid`, which a tool in this scope has started.
+    pub(super) fn of_command(&self, pid: i32) -> Scope {
+        Scope {
+            commands: self.commands.iter().copied().chain([pid]).collect(),
+            ..self.clone()
+        }
+    }
+
+    /// Whether the process runs only because of `-j`. So does the first command of a make that `-j` has added.
+    pub(super) fn is_added(&self, budget: &Budget) -> bool {
+        self.commands
+            .iter()
+            .any(|command| budget.is_above_floor(*command))
+    }
+
     /// Decides for a `tool` that this process runs, and notes what applies below it.
     pub(super) fn enter(&mut self, tool: &Tool, wish: Option<Wish>, numbers: Numbers) -> Treatment {
         let number = match (tool.special, tool.kind) {

@@ -1,7 +1,7 @@
 """Put on PYTHONPATH by mosexec -j: has os and psutil count PYTHON_CPU_COUNT cores, which only Python 3.13 knows, and only in part.
 
 While hosts may still join, HOMENODE_CORES says instead where to ask for the number: see questions.rs.
-An affinity gets that length, but names only real cores, so that any program can be pinned to them.
+An affinity has as many CPUs. One that is not real stands for a real one, so that a worker can be pinned to each.
 Under mosexec --processor it filters a warning of NumPy: see quiet_numpy.rs.
 counters.rs puts this text between three single quotes, and sets _path to that of the file.
 """
@@ -109,41 +109,78 @@ def _asking(least, most, questions, answers):
 def _count(cores):
     get_real, set_real = os.sched_getaffinity, os.sched_setaffinity
     real = sorted(get_real(0))
+    # By thread: the real CPUs to which it was last pinned here, and those that it has named.
+    pins = {}
 
-    def counted(kind):
-        class Counted(kind):
-            def __len__(self):
-                return cores() if sorted(kind.__iter__(self)) == real else kind.__len__(self)
+    def all_cpus():
+        others = (cpu for cpu in range(cores() + len(real)) if cpu not in real)
+        return sorted((real + list(others))[: cores()])
 
-            def __repr__(self):
-                return repr(kind(self))
+    def thread(pid):
+        import _thread
 
-            def __reduce__(self):
-                return kind, (list(self),)
+        return pid or getattr(_thread, "get_native_id", os.getpid)()
 
-        Counted.__name__ = Counted.__qualname__ = kind.__name__
-        Counted.__module__ = kind.__module__
-        return Counted
+    def shown(pid, cpus):
+        cpus = sorted(cpus)
+        # A forked worker has inherited its parent's.
+        for folded, named in filter(None, [pins.get(thread(pid)), pins.get(None)]):
+            if folded == cpus:
+                return list(named)
+        return all_cpus() if cpus == real else cpus
 
-    Set = counted(set)
-
-    class List(counted(list)):
-        def __getitem__(self, at):
-            return list.__getitem__(self, at % list.__len__(self) if at in range(len(self)) else at)
-
-    def folded(mask):
+    def pin(pid, mask, apply):
+        mask, every = list(mask), all_cpus()
         # A pool may pin its workers to range(os.cpu_count()).
-        return [real[cpu % len(real)] if cpu not in real and cpu in range(real[-1] + 1, cores()) else cpu for cpu in mask]
+        unreal = [cpu for cpu in mask if cpu not in real and (cpu in every or cpu in range(cores()))]
+        folded = real if sorted(mask) == every else [real[cpu % len(real)] if cpu in unreal else cpu for cpu in mask]
+        result = apply(folded)
+        named = sorted(set(mask) & {*real, *unreal})
+        pins[thread(pid)] = named and (sorted(get_real(pid)), named)
+        return result
+
+    def inherit():
+        pins[None] = pins.get(thread(0)) or pins.get(None)
 
     def change_psutil(psutil):
         original = getattr(getattr(psutil, "Process", None), "cpu_affinity", None)
-        if original:
-            _replace(psutil.Process, "cpu_affinity", lambda self, cpus=None: List(original(self)) if cpus is None else original(self, folded(cpus)))
 
+        def cpu_affinity(self, cpus=None):
+            if cpus is None:
+                return shown(self.pid, original(self))
+            return pin(self.pid, cpus, lambda folded: original(self, folded))
+
+        if original:
+            _replace(psutil.Process, "cpu_affinity", cpu_affinity)
+
+    def change_ctypes(ctypes):
+        find = ctypes.CDLL.__getitem__
+
+        def pin_anew(result, _, arguments):
+            pid, size = (getattr(argument, "value", argument) for argument in arguments[:2])
+            if result != -1 or not arguments[2]:
+                return result
+            bits = int.from_bytes(ctypes.string_at(arguments[2], size), "little")
+            try:
+                return os.sched_setaffinity(pid, [cpu for cpu in range(8 * size) if bits >> cpu & 1]) or 0
+            except OSError:
+                return result
+
+        def find_function(library, name):
+            function = find(library, name)
+            if name == "sched_setaffinity":
+                function.errcheck = pin_anew
+            return function
+
+        _replace(ctypes.CDLL, "__getitem__", find_function)
+
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(before=inherit)
     _replace(os, "cpu_count", lambda: cores())
-    _replace(os, "sched_getaffinity", lambda pid: Set(get_real(pid)))
-    _replace(os, "sched_setaffinity", lambda pid, mask: set_real(pid, folded(mask)))
+    _replace(os, "sched_getaffinity", lambda pid: set(shown(pid, get_real(pid))))
+    _replace(os, "sched_setaffinity", lambda pid, mask: pin(pid, mask, lambda folded: set_real(pid, folded)))
     _after_import("psutil", change_psutil)
+    _after_import("ctypes", change_ctypes)
 
 
 def _step_aside():

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use sys::invocation::Invocation;
 
+use super::scope::Scope;
 use super::table::Table;
 use super::wish::Wish::{self, All, Number, Other};
 
@@ -125,6 +126,24 @@ fn a_number_in_a_configuration_file_is_the_users() -> std::io::Result<()> {
         ),
         (
             "Makefile",
+            "ifdef A\n ifeq (a,b)\n endif\nMAKEFLAGS += -j2\nendif",
+            "make",
+            None,
+        ),
+        (
+            "Makefile",
+            "define A\nMAKEFLAGS += -j2\nendef",
+            "make",
+            None,
+        ),
+        (
+            "Makefile",
+            "ifdef A\nelse ifdef B\nendif # A\nMAKEFLAGS += -j2",
+            "make",
+            Some(Number(2)),
+        ),
+        (
+            "Makefile",
             "MAKEFLAGS := --jobs=$(shell nproc)",
             "make",
             Some(Other),
@@ -156,4 +175,21 @@ fn options_are_added_where_the_tool_takes_them() {
         let driver = found.iter().find(|found| found.tool.drives());
         assert_eq!(driver.map(|found| found.line.room), expected, "{command}");
     }
+}
+
+#[test]
+fn the_first_command_of_an_added_make_is_added_too() {
+    let mut budget = cluster::slots::Budget::default();
+    let mut start = |scope: &Scope, pid, tool| {
+        budget.forked(pid, tool, 1);
+        scope.of_command(pid)
+    };
+    let [native, added] = [2, 3].map(|pid| start(&Scope::default(), pid, 1));
+    let linkers = [start(&native, 4, 2), start(&added, 5, 3)];
+    assert_eq!(
+        linkers.each_ref().map(|it| it.is_added(&budget)),
+        [false, true]
+    );
+    [4, 2].into_iter().for_each(|pid| budget.ended(pid));
+    assert!(!linkers[1].is_added(&budget));
 }

@@ -1,4 +1,4 @@
-//! Makefiles, scripts, and the programs of tools are read by another thread than the tracer's.
+//! Makefiles, configuration files, and the programs of tools are read by another thread than the tracer's.
 //!
 //! A program is planned with what has been read so far. If that plan has missed a file, it is dropped: the program waits for an
 //! [`Errand`], and is planned again. So one that needs no file, or only known searches, does not wait.
@@ -50,11 +50,6 @@ impl Parallelism {
 
     /// Has the files read that the last plan of process `pid` has missed. Returns whether it has to wait for that.
     pub(super) fn awaits_files(&mut self, pid: i32, process: &mut Process) -> bool {
-        if self.has_named_host {
-            // Only for the script that the judgement reads.
-            let mut lineage = process.scope.lineage;
-            self.judge_with(pid, &mut lineage, false, &process.files);
-        }
         let paths = process.files.missed.take().unwrap_or_default().into_inner();
         let searches = self.features.missed.take().unwrap_or_default();
         if paths.is_empty() && searches.is_empty() {

@@ -1,18 +1,17 @@
 //! The node of a job: where its programs start unless slots decide. Under `--survive` another node takes the place of a lost one.
 //!
-//! The guests of that are recovered at home, and [sent on](super::send_back) from there. No node is chosen that the job has lost
+//! The guests of that are recovered at home, and sent on from there. No node is chosen that the job has lost
 //! before, unless it has been away since: a program that brings down its hosts ends up at home.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use node::api::daemon::{Client, Node};
-use node::api::job::HOME_NODE;
+use node::api::job::{HOME_NODE, Kept};
 use node::api::job_setup::Setup;
 use reasons::Reason;
 use sys::thread::SMALL_STACK_BYTES;
 
-use super::send_back;
 use crate::accounting::fact::Fact;
 use crate::accounting::journal::Journal;
 use crate::accounting::narrator::Narrator;
@@ -24,6 +23,13 @@ use crate::inbox::{Destination, Request};
 use crate::job::Job;
 use crate::launch::Launcher;
 use crate::tracer::Core;
+
+/// Returns whether processes that have come home for a call, or from a lost host, go back to the job's node. In a cluster they go
+/// where they finish soonest instead, which `--lock` forbids; but under `--survive` every fork brings its process home.
+pub(super) fn takes_back(setup: &Setup) -> bool {
+    let is_locked = setup.survive && setup.kept == Kept::Locked;
+    (setup.cluster.is_none() || is_locked) && setup.node != HOME_NODE
+}
 
 pub(super) struct JobNode {
     setup: Arc<Setup>,
@@ -87,8 +93,8 @@ impl JobNode {
             return;
         }
         self.lost.insert(lost.node);
-        // Under `--best` the daemon places each program.
-        if lost.node != self.number || setup.best && !send_back::is_wanted(setup) {
+        // Under `--best` the slots place each program.
+        if lost.node != self.number || setup.best && !takes_back(setup) {
             return;
         }
         let (setup, hosts) = (Arc::clone(setup), Arc::clone(&self.hosts));

@@ -16,7 +16,6 @@ use crate::hosts::Hosts;
 use crate::inbox::Destination;
 use crate::job::Job;
 use crate::parallelism::Nature;
-use crate::process::deputies::Deputies;
 use crate::tracer::{Core, Event, Gone};
 
 /// Starts after which a program that has never counted the cores is left to the slots: scripts run such programs by the hundred.
@@ -30,7 +29,6 @@ pub(super) struct NamedHost {
     setup: Arc<Setup>,
     hosts: Arc<Hosts>,
     cpus: Arc<Cpus>,
-    deputies: Arc<Deputies>,
     narrator: Arc<Narrator>,
     /// The first runs of each program there.
     tries: HashMap<String, Vec<Counted>>,
@@ -46,7 +44,6 @@ impl NamedHost {
             setup: Arc::clone(&job.setup),
             hosts: Arc::clone(&job.hosts),
             cpus: Arc::clone(&job.procfs.cpus),
-            deputies: Arc::clone(&job.deputies),
             narrator: Arc::clone(&job.narrator),
             tries: HashMap::new(),
             started: HashMap::new(),
@@ -54,8 +51,13 @@ impl NamedHost {
         }
     }
 
-    /// Returns that host, if the new program of process `pid` is to start there.
-    pub(super) fn claim(&mut self, core: &mut Core, pid: i32, nature: Nature) -> Option<Arc<Host>> {
+    /// Returns that host and the name of the new program of process `pid`, if that may start there.
+    pub(super) fn judge(
+        &mut self,
+        core: &mut Core,
+        pid: i32,
+        nature: Nature,
+    ) -> Option<(Arc<Host>, String)> {
         let name = match nature {
             Nature::Threaded(name) => name,
             Nature::Spreads => {
@@ -65,17 +67,21 @@ impl NamedHost {
             Nature::Other => return None,
         };
         let host = self.hosts.ready(self.setup.named_host()?.node).ok()?;
+        let has_failed =
+            |tries: &Vec<Counted>| tries.len() >= TRIES && !tries.iter().any(Counted::get);
+        (!self.tries.get(&name).is_some_and(has_failed)).then_some((host, name))
+    }
+
+    /// The program of process `pid`, which has this `name`, starts on that `host`.
+    pub(super) fn start(&mut self, pid: i32, name: String, host: &Host) {
         if self.tries.len() >= PROGRAMS_MAX {
             self.tries.clear();
         }
-        let tries = self.tries.entry(name).or_default();
-        (tries.len() < TRIES || tries.iter().any(Counted::get)).then_some(())?;
-        let counted = self.cpus.widen(pid);
+        let (tries, counted) = (self.tries.entry(name).or_default(), self.cpus.widen(pid));
         tries.extend((tries.len() < TRIES).then(|| counted.clone()));
         self.started.insert(pid, (counted, Instant::now()));
         let line = || format!("starts on {}, and counts its cores", host.name);
         self.narrator.say_of(pid, line);
-        Some(host)
     }
 
     /// Brings home what only waits for the build or pool of process `pid`, such as time(1): it would end with its host.
@@ -96,25 +102,21 @@ impl NamedHost {
         }
     }
 
-    /// Whether process `pid`, which has used so many `cpu` seconds, stays there even if another node seems better.
-    pub(super) fn keeps(&self, pid: i32, cpu: f64) -> bool {
-        let is_there = |deputy: Arc<_>| self.cpus.is_wide(&deputy);
-        self.started.get(&pid).is_some_and(|(counted, since)| {
-            counted.get() || since.elapsed() < COUNTS_WITHIN.0 && cpu < COUNTS_WITHIN.1
-        }) && self.deputies.deputy(pid).is_some_and(is_there)
-    }
-
-    /// Returns the node that keeps the new process `pid`, if its `parent` has counted there: the child relies on those cores, too.
-    pub(super) fn keep_child(&mut self, core: &Core, pid: i32, parent: i32) -> Option<u32> {
-        let start = self
-            .started
-            .get(&parent)
-            .filter(|(counted, _)| counted.get())?;
-        let deputy = core
-            .deputy(parent)
-            .filter(|deputy| self.cpus.is_wide(deputy))?;
-        self.started.insert(pid, start.clone());
-        Some(deputy.host.node)
+    /// Whether process `pid`, which has used so many `cpu` seconds, stays there even if another node seems better. A forked
+    /// worker relies on that host's cores only if it has threads, or is pinned.
+    pub(super) fn keeps(&self, core: &Core, pid: i32, cpu: f64) -> bool {
+        let relies = || match self.started.get(&pid) {
+            Some((counted, since)) => {
+                counted.get() || since.elapsed() < COUNTS_WITHIN.0 && cpu < COUNTS_WITHIN.1
+            }
+            None => {
+                self.cpus.has_counted(pid)
+                    && (core.threads(pid).len() > 1 || self.cpus.is_pinned(pid))
+            }
+        };
+        core.deputy(pid)
+            .is_some_and(|deputy| self.cpus.is_wide(deputy))
+            && relies()
     }
 
     pub(super) fn hear(&mut self, core: &Core, event: &Event) {

@@ -3,21 +3,17 @@
 //! In a cluster the node daemons do that. Here no other job has processes on the nodes, and their
 //! state is known at this moment; the policy and its driver are the same. Nothing moves for any other reason.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cluster::candidates::Rules;
-use cluster::explanation::Action;
+use cluster::evictions::{Order as Leaves, Resident};
+use cluster::learned::Usage;
 use cluster::link::Link;
-use cluster::load::{Features, JOBS_VERSION, Known, Load, NodeId};
-use cluster::memory_in_transit::Seen;
-use cluster::migration::{Order as Leaves, Running};
-use cluster::moves::{Flight, Moves, View};
-use cluster::program::Need;
-use cluster::random::Random;
-use cluster::settings::Settings;
+use cluster::load::{Known, Load, NodeId};
+use cluster::memory_in_transit::{Foresight, Seen};
+use cluster::moves::{Moves, View};
 use node::api::job::HOME_NODE;
 use node::api::job::{Kept, Listing, Process};
 use node::api::reason;
@@ -25,6 +21,7 @@ use node::resources::memory::{Counted, Meter};
 use node::supervisor_process;
 use reasons::Reason;
 
+use super::node_id;
 use crate::accounting::fact::Fact;
 use crate::api::process_list;
 use crate::inbox::{Destination, Done, Movers, Order};
@@ -37,8 +34,6 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// times the interval of samples.
 const AHEAD_SECONDS: f64 = 0.5;
 const AHEAD_LOOKS: f64 = 3.0;
-/// Time after which a process that could not move may be tried again.
-const RETRY_AFTER: Duration = Duration::from_secs(2);
 /// The thread asks for listings, as a tool's does.
 const STACK_BYTES: usize = 256 * 1024;
 
@@ -52,12 +47,10 @@ pub(crate) fn start(job: &Arc<Job>) {
     let mut usher = Usher {
         job: Arc::clone(job),
         limit,
-        settings: Settings::default(),
+        foresight: Foresight::default(),
         began: Instant::now(),
         meters: BTreeMap::new(),
         moves: Moves::default(),
-        not_before: HashMap::new(),
-        random: Random::new(job.setup.seed),
         done,
         landed,
     };
@@ -75,14 +68,11 @@ pub(crate) fn start(job: &Arc<Job>) {
 struct Usher {
     job: Arc<Job>,
     limit: u64,
-    settings: Settings,
+    foresight: Foresight,
     began: Instant,
     /// By node.
     meters: BTreeMap<u32, Meter>,
-    moves: Moves<()>,
-    /// Earliest next attempt for processes that could not move.
-    not_before: HashMap<i32, Duration>,
-    random: Random,
+    moves: Moves,
     /// Receives the outcome of each order.
     done: Done,
     landed: mpsc::Receiver<(i32, Result<(), Reason>)>,
@@ -93,10 +83,9 @@ impl Usher {
     fn step(&mut self) {
         let now = self.began.elapsed();
         while let Ok((pid, outcome)) = self.landed.try_recv() {
-            self.moves.land(number(pid), outcome.is_ok());
+            self.moves.land(number(pid), outcome.is_ok(), now);
             if let Err(why) = outcome {
                 tracing::info!("process {pid} does not leave its node: {why}");
-                self.not_before.insert(pid, now + RETRY_AFTER);
             }
         }
         let listing = match process_list::of(&self.job) {
@@ -108,7 +97,7 @@ impl Usher {
             // A host that did not answer has reported nothing.
             if let Some(memory) = process.memory {
                 let seen = Seen {
-                    here: node(process.node),
+                    here: node_id(process.node),
                     moving: process.moving,
                     memory,
                 };
@@ -121,11 +110,9 @@ impl Usher {
             .map(|process| process.pid)
             .collect();
         let lives = |process| i32::try_from(process).is_ok_and(|pid| pids.contains(&pid));
-        let passed = self.moves.end_round(lives, &mut self.settings, now);
-        self.not_before
-            .retain(|pid, until| now < *until && pids.contains(pid));
+        let passed = self.moves.end_round(lives, &mut self.foresight, now);
         // Where samples are late, so are orders.
-        self.settings.usher_ahead = AHEAD_SECONDS.max(AHEAD_LOOKS * passed.as_secs_f64());
+        self.foresight.reaction = AHEAD_SECONDS.max(AHEAD_LOOKS * passed.as_secs_f64());
         let loads = self.measure(&listing, now);
         let nodes: BTreeSet<u32> = listing
             .processes
@@ -133,7 +120,7 @@ impl Usher {
             .map(|process| process.node)
             .collect();
         for here in nodes {
-            self.decide(node(here), loads.clone(), &listing, now);
+            self.decide(node_id(here), loads.clone(), &listing, now);
         }
     }
 
@@ -169,24 +156,11 @@ impl Usher {
                     used: memory.used,
                 },
             );
+            // The machine's load and pressure belong to no node.
             let load = Load {
-                node: node(number),
-                seq: 0,
-                speed: 1.0,
-                cores: 1,
-                // So nothing moves to be done sooner.
-                runnable: 0.0,
-                runnable_own: 0.0,
-                memory: memory.total,
                 memory_free: memory.free,
                 memory_growth: memory.growth as f32,
-                // The machine's pressure belongs to no node.
-                memory_pressure: 0.0,
-                guests: 0,
-                guests_max: 1,
-                features: Features::default(),
-                version: JOBS_VERSION,
-                closed: false,
+                ..Load::idle(node_id(number), memory.total)
             };
             Known { load, taken: now }
         });
@@ -196,7 +170,7 @@ impl Usher {
     /// Orders what must leave a node.
     fn decide(&mut self, at: NodeId, mut loads: Vec<Known>, listing: &Listing, now: Duration) {
         for known in &mut loads {
-            self.moves.expect(known, &self.settings);
+            self.moves.expect(known, &self.foresight);
         }
         let (here, known): (Vec<Known>, Vec<Known>) =
             loads.iter().partition(|known| known.load.node == at);
@@ -205,67 +179,45 @@ impl Usher {
         };
         let home = loads
             .iter()
-            .find(|known| known.load.node == node(HOME_NODE));
-        let of_node = listing
-            .processes
-            .iter()
-            .filter(|process| node(process.node) == at);
-        let rules: Vec<(&Process, Rules)> = of_node
-            .map(|process| (process, self.rules(process, listing.kept)))
-            .collect();
+            .find(|known| known.load.node == node_id(HOME_NODE));
+        let of_node = Vec::from_iter(
+            listing
+                .processes
+                .iter()
+                .filter(|process| node_id(process.node) == at),
+        );
         // All nodes have the same limit, so none has more room for a process that is alone. Its arrival may look like growth.
-        if rules.len() < 2 {
+        if of_node.len() < 2 || listing.kept == Kept::Locked {
             return;
         }
-        let processes: Vec<Running<'_>> = rules
-            .iter()
-            .map(|(process, rules)| Running {
+        let may_go =
+            |it: &&Process| !it.bound && !it.moving && self.moves.may_try(number(it.pid), now);
+        let processes =
+            Vec::from_iter(of_node.into_iter().filter(may_go).map(|process| Resident {
                 process: number(process.pid),
-                home: node(HOME_NODE),
-                threads: 1.0,
-                need: Need {
-                    memory: process.memory.unwrap_or(0),
-                    ..Need::default()
-                },
-                used: 0.0,
-                came: None,
-                moves: 0,
-                is_placed: false,
-                better: None,
+                home: node_id(HOME_NODE),
                 home_load: home.copied().filter(|_| process.node != HOME_NODE),
-                rules,
-                leaving: process.moving || self.moves.flight(number(process.pid)).is_some(),
+                allowed: (listing.kept == Kept::Home).then_some(&[]),
+                usage: Usage {
+                    memory: process.memory.unwrap_or(0),
+                    ..Usage::default()
+                },
+                cores: 0.0,
                 growth: self.moves.footprints().growth(number(process.pid)),
-            })
-            .collect();
+            }));
         let view = View {
             here: *here,
             others: &known,
             links: &Link::LOOPBACK,
-            nodes: loads.len(),
             now,
         };
-        for order in self
-            .moves
-            .decide(&view, &processes, &self.settings, &mut self.random)
-        {
+        for order in self.moves.decide(&view, &processes, self.foresight) {
             self.carry_out(at, &order, now);
         }
     }
 
-    fn rules(&self, process: &Process, kept: Kept) -> Rules {
-        Rules {
-            locked: kept == Kept::Locked
-                || process.bound
-                || self.not_before.contains_key(&process.pid),
-            home: kept == Kept::Home,
-            allowed: None,
-        }
-    }
-
     fn carry_out(&mut self, from: NodeId, order: &Leaves, now: Duration) {
-        let (Action::Go(to), Ok(pid)) = (order.decision.action, i32::try_from(order.process))
-        else {
+        let (to, Ok(pid)) = (order.decision.node, i32::try_from(order.process)) else {
             return;
         };
         let Ok(number) = u32::try_from(to.0) else {
@@ -281,19 +233,13 @@ impl Usher {
         let why = reason::of(&order.decision, &format!("node {from}"));
         tracing::info!("process {pid} moves {from} → {to}: {why}");
         self.job.narrator.set_reason(Some(pid), Some(&why));
-        self.moves
-            .depart(order.process, Flight { from, to, note: () }, now);
+        self.moves.depart(order.process, to, now);
         self.job.inbox.order(Order::Move {
             who: Movers::with(pid),
             to: destination,
             done: self.done.clone(),
         });
     }
-}
-
-/// A node as the policy knows it.
-fn node(number: u32) -> NodeId {
-    NodeId(u64::from(number))
 }
 
 /// A process as the policy knows it.

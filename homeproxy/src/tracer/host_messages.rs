@@ -83,7 +83,6 @@ impl Tracer {
                 );
                 self.tell(Event::Used {
                     pid,
-                    node: host.node,
                     used,
                     peak_bytes,
                 });

@@ -203,6 +203,11 @@ impl Core {
         by_registers.or_else(|| self.0.check_processor(pid, &Destination::Home).err())
     }
 
+    /// The nodes whose processors cannot run the process, as far as that is known.
+    pub(crate) fn unfit_nodes(&self, pid: i32) -> Vec<u32> {
+        self.0.unfit_nodes(pid)
+    }
+
     /// Why the process has last been bound to its home, and for how long.
     pub(crate) fn bound(&self, pid: i32) -> Option<&Bound> {
         self.0.processes.get(pid)?.bound.as_ref()
@@ -248,6 +253,16 @@ impl Core {
             .processes
             .get(pid)
             .is_some_and(|process| process.split.is_forced)
+    }
+
+    /// Whether no trial may take the process from its sharers at present.
+    pub(crate) fn is_tied(&self, pid: i32) -> bool {
+        let until = self
+            .0
+            .processes
+            .get(pid)
+            .and_then(|process| process.split.tied_until);
+        until.is_some_and(|until| Instant::now() < until)
     }
 
     /// Lets no trial take the process from its sharers before `until`.

@@ -25,6 +25,7 @@ impl Tracer {
                     bound: bound.map(|bound| bound.reason.clone()),
                     sharing: None,
                     is_tied: false,
+                    cores: 0.0,
                     better: None,
                     rests: bound.and_then(Bound::rests),
                     refused: process

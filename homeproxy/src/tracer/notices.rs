@@ -95,7 +95,6 @@ pub(crate) enum Event {
     /// A host reports on a body that has ended, or is about to leave.
     Used {
         pid: i32,
-        node: u32,
         used: CpuTime,
         peak_bytes: u64,
     },

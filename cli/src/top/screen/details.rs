@@ -46,7 +46,8 @@ fn lines(state: &State, look: Look) -> Vec<Line<'static>> {
     };
     let description = &details.description;
     if let Some(decision) = details
-        .policy
+        .description
+        .decision
         .as_ref()
         .filter(|_| !process.moving && process.why.is_none())
     {

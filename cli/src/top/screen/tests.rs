@@ -230,10 +230,10 @@ fn a_process_is_described() {
             host: "1".to_owned(),
             seconds: 65.0,
         }],
+        decision: Some("stays, because it waits".to_owned()),
     };
     let details = Details {
         description,
-        policy: Some("stays, because it waits".to_owned()),
         files: vec![(0, "/dev/null".to_owned()), (7, "pipe:[1]".to_owned())],
     };
     let (id, _) = state.question().unwrap();

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use cluster::load_gossip::{WINDOW_MAX, steps_to_fill};
-use cluster::settings::Settings;
 use cluster::sim::ages;
 use cluster::sim::build::Build;
 use cluster::sim::measured::{Machines, Measured};
@@ -126,7 +125,7 @@ fn compare_policies(args: &Args) -> Result<(), String> {
     let mut outcomes = Vec::new();
     for policy in Policy::ALL {
         let began = Instant::now();
-        let outcome = run(&scenario, &plan, policy, Settings::default());
+        let outcome = run(&scenario, &plan, policy);
         eprintln!(
             "{}: {:.0} s simulated in {:.1} s",
             policy.name(),
@@ -178,7 +177,7 @@ fn compare_builds(seed: u64) {
                     builds: builds.clone(),
                     ..Plan::default()
                 };
-                run(&scenario, &plan, Policy::Ours, Settings::default()).builds[0]
+                run(&scenario, &plan, Policy::Ours).builds[0]
             };
             time(&[Machine::with(1)]) / time(&machines)
         });

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use crate::link::Link;
-use crate::settings::Settings;
 use crate::sim::build::{Build, SPREAD};
 use crate::sim::measured::{Compilers, Machines, Measured};
 use crate::sim::policy::Policy;
@@ -51,7 +50,7 @@ fn build_seconds(compilers: Compilers, machines: Vec<Machine>, link: Link) -> f6
         let mut scenario = Scenario::new(plan.machines.len(), seed.into());
         scenario.until = Duration::from_secs(1 << 20);
         (scenario.topology.rack, scenario.topology.site) = (link, link);
-        world::run(&scenario, &plan, Policy::Ours, Settings::default()).builds[0]
+        world::run(&scenario, &plan, Policy::Ours).builds[0]
     };
     (0..SEEDS).map(seconds).sum::<f64>() / f64::from(SEEDS)
 }

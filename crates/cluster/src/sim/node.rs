@@ -1,13 +1,12 @@
 //! A node of the simulated world: what runs there, and its share of cores and memory.
 
-use crate::candidates::THRASHING;
-use crate::load::{Damped, MEASURE_EVERY, NodeId, Shares, shares};
-use crate::move_budget::MoveBudget;
-use crate::program::Learned;
-use crate::settings::Settings;
+use crate::grants::Ledger;
+use crate::learned::Learned;
+use crate::load::{Damped, MEASURE_EVERY, Shares, shares};
 use crate::sim::process::Process;
 use crate::sim::scenario::Machine;
 use crate::sim::world::Nanos;
+use crate::tuning::{OWN_PRIORITY, THRASHING};
 
 /// A guest that is expected.
 #[derive(Debug, Clone, Copy)]
@@ -16,15 +15,8 @@ pub(crate) struct Expected {
     pub(crate) memory: u64,
 }
 
-/// A process in transit from here, where its memory still is.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct InFlight {
-    pub(crate) process: u32,
-    pub(crate) to: NodeId,
-}
-
 /// A node.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) machine: Machine,
     pub(crate) alive: bool,
@@ -32,12 +24,13 @@ pub(crate) struct Node {
     pub(crate) life: u32,
     pub(crate) running: Vec<u32>,
     pub(crate) expected: Vec<Expected>,
-    pub(crate) in_flight: Vec<InFlight>,
+    /// Processes in transit from here, where their memory still is.
+    pub(crate) in_flight: Vec<u32>,
     pub(crate) damped: Damped,
     pub(crate) seq: u64,
     pub(crate) learned: Learned,
     pub(crate) turn: u32,
-    pub(crate) budget: MoveBudget,
+    pub(crate) ledger: Ledger,
     /// Until when its cores work for its guests on other nodes.
     pub(crate) serves_until: Nanos,
     /// The same without the helpers of builds.
@@ -63,7 +56,7 @@ impl Node {
             seq: 0,
             learned: Learned::default(),
             turn: 0,
-            budget: MoveBudget::default(),
+            ledger: Ledger::default(),
             serves_until: 0,
             proxy_until: 0,
             advanced: 0,
@@ -74,9 +67,9 @@ impl Node {
     }
 
     /// Share of each process, in reference cores, for so many processes.
-    pub(crate) fn shares(&self, own: usize, guests: usize, settings: &Settings) -> Shares {
+    pub(crate) fn shares(&self, own: usize, guests: usize) -> Shares {
         let cores = f64::from(self.machine.cores);
-        let of_core = shares(cores, own as f64, guests as f64, settings.own_priority);
+        let of_core = shares(cores, own as f64, guests as f64, OWN_PRIORITY);
         Shares {
             own: of_core.own * self.machine.speed,
             guest: of_core.guest * self.machine.speed,
@@ -89,14 +82,9 @@ impl Node {
         self.running.iter().filter(own).count()
     }
 
-    pub(super) fn shares_now(
-        &self,
-        node: u32,
-        processes: &[Process],
-        settings: &Settings,
-    ) -> Shares {
+    pub(super) fn shares_now(&self, node: u32, processes: &[Process]) -> Shares {
         let own = self.own(node, processes);
-        let shares = self.shares(own, self.running.len() - own, settings);
+        let shares = self.shares(own, self.running.len() - own);
         if self.over(processes) {
             Shares {
                 own: shares.own / THRASHING,
@@ -118,8 +106,7 @@ impl Node {
     }
 
     pub(super) fn here(&self) -> impl Iterator<Item = u32> {
-        let still = self.in_flight.iter().map(|flight| &flight.process);
-        self.running.iter().chain(still).copied()
+        self.running.iter().chain(&self.in_flight).copied()
     }
 
     pub(super) fn memory_used(&self, processes: &[Process]) -> u64 {

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::candidates::{THRASHING, seconds};
 use crate::sim::node::Node;
 use crate::sim::world::World;
+use crate::tuning::THRASHING;
 
 /// Nodes of one kind that are considered for a process.
 const SAMPLE: usize = 6;
@@ -94,12 +94,12 @@ impl World {
             own_count -= usize::from(!away);
             guests -= usize::from(away);
         }
-        let before = n.shares(own_count, guests, &self.settings);
+        let before = n.shares(own_count, guests);
         let (own_then, guests_then) = (own_count + usize::from(!away), guests + usize::from(away));
-        let after = n.shares(own_then, guests_then, &self.settings);
+        let after = n.shares(own_then, guests_then);
         let mine = if away { after.guest } else { after.own };
         let left = p.job.need.cpu - p.got;
-        let mut own = moving + seconds(left, mine, p.waiting(node, &self.scenario.topology));
+        let mut own = moving + left * (1.0 / mine + p.waiting(node, &self.scenario.topology));
         let memory = n.memory_needed(&self.processes, process) + p.job.need.memory;
         if memory > n.machine.memory {
             own *= THRASHING;

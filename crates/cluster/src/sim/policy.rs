@@ -1,19 +1,15 @@
 //! The policies that are compared, and how the world asks them.
 
-use std::time::Duration;
-
-use crate::candidates::fits;
-use crate::explanation::Action;
+use crate::evictions::{self, Resident, Step};
+use crate::learned::Usage;
 use crate::load::{Known, NodeId};
-use crate::migration::{self, Running, Step};
-use crate::placement::{self, Start};
-use crate::program::Need;
 use crate::sim::world::World;
+use crate::tuning::LOAD_AGE_MAX;
 
 /// A policy that decides where processes run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Policy {
-    /// The product's policy: placement and migration of this crate.
+    /// The product's policy: each command is a job with `--best`.
     Ours,
     /// Everything runs at home.
     Stay,
@@ -55,7 +51,7 @@ impl World {
         let home = self.processes[process as usize].job.home;
         match self.policy {
             Policy::Stay | Policy::Mosix => self.begin(home, process),
-            Policy::Ours => self.place(process),
+            Policy::Ours => self.start_command(process),
             Policy::RoundRobin => {
                 let nodes = self.nodes.len() as u32;
                 let n = &mut self.nodes[home as usize];
@@ -69,42 +65,15 @@ impl World {
 
     /// Whether the node has the CPU features and lives.
     pub(crate) fn can_run(&self, process: u32, node: u32) -> bool {
-        let need = &self.processes[process as usize].job.need;
-        let n = &self.nodes[node as usize];
-        n.alive && need.features.missing_in(n.machine.features).0 == 0
+        self.nodes[node as usize].alive && self.has_features(process, node)
     }
 
-    /// Our decision where a program starts.
-    pub(crate) fn place(&mut self, process: u32) {
-        let p = &self.processes[process as usize];
-        let home = p.job.home;
-        let need = Need {
-            memory: p.expected_memory,
-            ..p.expected()
-        };
-        let load = self.load_now(home);
-        let lately = self.nodes[home as usize].damped.exported();
-        let decision = placement::place(
-            &Start {
-                need: &need,
-                links: &self.scenario.topology,
-                rules: &self.rules,
-                home: &load,
-                lately,
-                known: self.boards[home as usize].window(),
-                nodes: self.nodes.len(),
-                now: self.time(),
-            },
-            &self.settings,
-            &mut self.random,
-        );
-        match decision.action {
-            Action::Stay => self.begin(home, process),
-            Action::Go(NodeId(to)) => {
-                self.expect_there(home, to as u32, need.memory);
-                self.start_on(process, to as u32);
-            }
-        }
+    pub(crate) fn has_features(&self, process: u32, node: u32) -> bool {
+        let needed = self.processes[process as usize].job.need.features;
+        needed
+            .missing_in(self.nodes[node as usize].machine.features)
+            .0
+            == 0
     }
 
     /// Corrects what a node knows of another after it has decided to send a process there.
@@ -116,82 +85,45 @@ impl World {
         });
     }
 
-    /// One step of a node: decides what leaves.
-    pub(crate) fn consider(&mut self, node: u32) {
-        if self.nodes[node as usize].running.is_empty() {
-            return;
-        }
-        if self.policy == Policy::Mosix {
-            self.consider_mosix(node);
-            return;
-        }
-        let homes: Vec<Option<Known>> = self.nodes[node as usize]
-            .running
-            .clone()
-            .iter()
-            .map(|process| self.home_of(node, *process))
-            .collect();
-        let local = self.nodes[node as usize].damped.local();
-        let here = self.load(node, local);
-        let (n, now) = (&self.nodes[node as usize], self.time());
-        let running: Vec<Running<'_>> = n
-            .running
-            .iter()
-            .zip(&homes)
-            .map(|(process, home_load)| {
-                let p = &self.processes[*process as usize];
-                Running {
-                    process: u64::from(*process),
-                    home: NodeId(u64::from(p.job.home)),
-                    need: p.expected(),
-                    moves: p.moves,
-                    is_placed: p.build.is_some(),
-                    better: p.build.and_then(|index| {
-                        self.builds[index]
-                            .better
-                            .get(&process.cast_signed())
-                            .copied()
-                    }),
-                    used: p.got,
-                    threads: 1.0,
-                    came: (p.moves > 0 || p.job.home != node)
-                        .then(|| Duration::from_nanos(p.since)),
-                    home_load: *home_load,
-                    rules: &self.rules,
-                    leaving: false,
-                    growth: p.growth,
-                }
-            })
-            .collect();
-        let in_flight: Vec<NodeId> = n.in_flight.iter().map(|f| f.to).collect();
-        let goes = n.in_flight.iter().map(|f| f.process);
-        let leaving = goes.map(|process| self.processes[process as usize].claim());
-        let step = Step {
+    /// Evicts processes from a node that is short of memory.
+    pub(crate) fn evict_from(&mut self, node: u32) {
+        let running = self.nodes[node as usize].running.clone();
+        let residents = Vec::from_iter(running.into_iter().map(|process| {
+            let home_load = self.home_of(node, process);
+            let p = &self.processes[process as usize];
+            Resident {
+                process: process.into(),
+                home: NodeId(p.job.home.into()),
+                home_load,
+                allowed: None,
+                usage: Usage {
+                    cpu: p.got,
+                    memory: p.claim(),
+                    traffic: p.job.need.traffic.times(p.got),
+                    ..Usage::default()
+                },
+                cores: 1.0,
+                growth: p.growth,
+            }
+        }));
+        let here = self.load(node, self.nodes[node as usize].damped.local());
+        let leaving = self.nodes[node as usize].in_flight.iter();
+        let orders = evictions::evict(&Step {
             here: &here,
-            processes: &running,
+            processes: &residents,
             known: self.boards[node as usize].window(),
             links: &self.scenario.topology,
-            nodes: self.nodes.len(),
-            in_flight: &in_flight,
-            leaving: leaving.sum(),
+            leaving: leaving
+                .map(|process| self.processes[*process as usize].claim())
+                .sum(),
+            foresight: self.foresight,
             now: self.time(),
-        };
-        let orders = migration::leave(&step, &self.settings, &mut self.random);
+        });
         for order in orders {
-            let Action::Go(NodeId(to)) = order.decision.action else {
-                continue;
-            };
-            let process = order.process as u32;
-            let home = self.processes[process as usize].job.home;
-            if self.nodes[home as usize]
-                .budget
-                .try_spend(order.charge, now)
-            {
-                self.outcome
-                    .charges
-                    .extend((order.charge > 0.0).then_some(order.charge));
-                self.expect_there(node, to as u32, order.decision.figures.memory);
-                self.move_to(process, to as u32);
+            let (process, to) = (order.process as u32, order.decision.node.0 as u32);
+            if self.can_run(process, to) {
+                self.expect_there(node, to, order.decision.figures.memory);
+                self.move_to(process, to);
             }
         }
     }
@@ -211,7 +143,7 @@ impl World {
 
     /// The simplified rule of MOSIX. Loads are relative to speed and cores; all processes here are
     /// busy, so the second-busiest is the second; one that cannot run there is passed over.
-    fn consider_mosix(&mut self, node: u32) {
+    pub(crate) fn consider_mosix(&mut self, node: u32) {
         let local = self.nodes[node as usize].damped.local();
         let here = self.load(node, local);
         let n = &self.nodes[node as usize];
@@ -223,14 +155,13 @@ impl World {
         if (movable.len() < 2 || !n.in_flight.is_empty()) && !crowded {
             return;
         }
-        let settings = &self.settings;
         let memory = self.processes[process as usize].claim();
         let now = self.time();
         let good = |k: &&Known| {
             let one = 1.0 / k.load.power();
-            k.age(now) <= settings.vector_age
+            k.age(now) <= LOAD_AGE_MAX
                 && self.can_run(process, k.load.node.0 as u32)
-                && fits(&k.load, memory, settings)
+                && k.load.fits(memory)
                 && (crowded || k.load.normalised() + 1.3 * one < here.normalised())
         };
         let best = self.boards[node as usize]

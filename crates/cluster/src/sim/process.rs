@@ -2,7 +2,6 @@
 
 use crate::distance;
 use crate::load::Shares;
-use crate::program::{Basis, Need};
 use crate::sim::scenario::Job;
 use crate::sim::topology::Topology;
 use crate::sim::world::{Nanos, SECOND};
@@ -20,6 +19,14 @@ pub(crate) enum Fate {
     Lost,
 }
 
+/// A process at its job's last sample.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Sampled {
+    /// CPU time at reference speed, and as the clocks of its nodes have counted it.
+    pub(crate) got: f64,
+    pub(crate) cpu: f64,
+}
+
 /// A process.
 #[derive(Debug, Clone)]
 pub(crate) struct Process {
@@ -27,6 +34,7 @@ pub(crate) struct Process {
     pub(crate) fate: Fate,
     /// CPU time received so far, in seconds at reference speed.
     pub(crate) got: f64,
+    pub(crate) sampled: Sampled,
     /// Node on which it runs, or from which it is in transit.
     pub(crate) node: u32,
     /// Index of its build; `None`: it is a job of its own.
@@ -34,10 +42,8 @@ pub(crate) struct Process {
     pub(crate) since: Nanos,
     pub(crate) moves: u32,
     pub(crate) ended: Nanos,
-    /// CPU time expected when the process began.
-    pub(crate) expected_cpu: f64,
+    /// Memory that its program has needed before.
     pub(crate) expected_memory: u64,
-    pub(crate) expected_basis: Basis,
     /// Time of the last sample by its node, and the memory set aside then.
     pub(crate) seen: (Nanos, u64),
     /// Growth of that memory in bytes a second.
@@ -49,16 +55,6 @@ impl Process {
         let grown = (self.got / (GROWN_AFTER * self.job.need.cpu)).min(1.0);
         let share = MEMORY_AT_FIRST + grown * (1.0 - MEMORY_AT_FIRST);
         (self.job.need.memory as f64 * share) as u64
-    }
-
-    /// The need of the process as decisions know it.
-    pub(crate) fn expected(&self) -> Need {
-        Need {
-            cpu: self.expected_cpu,
-            memory: self.claim(),
-            basis: self.expected_basis,
-            ..self.job.need
-        }
     }
 
     /// Seconds that the process waits for home on `node`, in each second of CPU time.
@@ -93,14 +89,13 @@ impl Process {
             job,
             fate: Fate::Coming,
             got: 0.0,
+            sampled: Sampled::default(),
             node: job.home,
             build: None,
             since: 0,
             moves: 0,
             ended: 0,
-            expected_cpu: 0.0,
             expected_memory: 0,
-            expected_basis: Basis::Guess,
             seen: (0, 0),
             growth: 0.0,
         }

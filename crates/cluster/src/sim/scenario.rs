@@ -6,7 +6,7 @@ use rand::RngExt;
 
 use crate::link::Traffic;
 use crate::load::Features;
-use crate::program::{Basis, Need, Program};
+use crate::program::Program;
 use crate::random::{Random, below};
 use crate::sim::build::Build;
 use crate::sim::topology::Topology;
@@ -87,6 +87,19 @@ impl Machine {
     }
 }
 
+/// What a run of a program needs.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct Need {
+    /// CPU time in seconds at reference speed.
+    pub cpu: f64,
+    /// Most memory at any time, in bytes.
+    pub memory: u64,
+    /// Traffic as a guest, for each second of `cpu`.
+    pub traffic: Traffic,
+    /// CPU features that the program requires.
+    pub features: Features,
+}
+
 /// A run of a program.
 #[derive(Debug, Clone, Copy)]
 pub struct Job {
@@ -155,8 +168,6 @@ impl Habit {
                 cpu: (self.cpu * random.around_one(0.5)).clamp(0.002, 1000.0),
                 memory: (self.memory * random.random_range(0.7..1.3)) as u64,
                 traffic: Traffic::of_round_trips(self.calls),
-                files: 0,
-                basis: Basis::Measurement,
                 features: self.features,
             },
         }

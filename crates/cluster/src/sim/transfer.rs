@@ -2,8 +2,7 @@
 
 use crate::distance;
 use crate::link::Traffic;
-use crate::load::NodeId;
-use crate::sim::node::{Expected, InFlight};
+use crate::sim::node::Expected;
 use crate::sim::process::Fate;
 use crate::sim::world::{Event, Nanos, World, nanos};
 
@@ -61,10 +60,7 @@ impl World {
     fn send(&mut self, process: u32, to: u32, takes: f64, costs: f64) {
         let p = &self.processes[process as usize];
         let (home, memory) = (p.job.home, p.claim());
-        self.nodes[p.node as usize].in_flight.push(InFlight {
-            process,
-            to: NodeId(to.into()),
-        });
+        self.nodes[p.node as usize].in_flight.push(process);
         self.nodes[to as usize]
             .expected
             .push(Expected { process, memory });
@@ -80,7 +76,7 @@ impl World {
         let p = &self.processes[process as usize];
         self.nodes[p.node as usize]
             .in_flight
-            .retain(|flight| flight.process != process);
+            .retain(|flight| *flight != process);
         self.nodes[to as usize]
             .expected
             .retain(|guest| guest.process != process);

@@ -1,16 +1,17 @@
 //! The simulated world: nodes whose cores are shared evenly, what runs on them, and time.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::{BTreeSet, BinaryHeap, HashMap};
 use std::time::Duration;
 
-use crate::candidates::Rules;
 use crate::distance::{self, THROUGHPUT_MAX};
 use crate::load::{Damped, JOBS_VERSION, Load, NodeId};
 use crate::load_gossip::{Aged, Board, partner};
+use crate::memory_in_transit::Foresight;
+use crate::program::Executable;
 use crate::random::Random;
-use crate::settings::Settings;
 use crate::sim::build::{BEGINS, BuildEvent, Building};
+use crate::sim::jobs::{JobKey, Scheduler, lesson};
 use crate::sim::node::Node;
 use crate::sim::omniscient::Omniscient;
 use crate::sim::policy::Policy;
@@ -42,6 +43,8 @@ pub(crate) enum Event {
     Tick(u32, u32),
     /// A process reaches a node.
     Land(u32, u32),
+    /// A node has the files of an executable of a job.
+    Prepared(JobKey, NodeId, Executable),
     /// An event of the build with this index.
     Build(usize, BuildEvent),
     /// A node fails.
@@ -53,14 +56,15 @@ pub(crate) enum Event {
 /// The whole simulation.
 pub(crate) struct World {
     pub(crate) scenario: Scenario,
-    pub(crate) settings: Settings,
+    pub(crate) foresight: Foresight,
     pub(crate) policy: Policy,
     pub(crate) now: Nanos,
     pub(crate) nodes: Vec<Node>,
     pub(crate) boards: Vec<Board>,
     pub(crate) processes: Vec<Process>,
     pub(crate) random: Random,
-    pub(crate) rules: Rules,
+    /// The scheduler of each job that runs under our policy.
+    pub(crate) schedulers: HashMap<JobKey, Scheduler>,
     pub(crate) ids: Vec<NodeId>,
     pub(crate) outcome: Outcome,
     pub(crate) omniscient: Option<Omniscient>,
@@ -77,8 +81,8 @@ pub(crate) struct World {
 }
 
 /// Simulates a plan under a policy.
-pub fn run(scenario: &Scenario, plan: &Plan, policy: Policy, settings: Settings) -> Outcome {
-    let mut world = World::new(*scenario, plan, policy, settings);
+pub fn run(scenario: &Scenario, plan: &Plan, policy: Policy) -> Outcome {
+    let mut world = World::new(*scenario, plan, policy);
     world.run();
     world.outcome.finish(&world.processes, world.now);
     let over = |n: &&Node| n.over(&world.processes);
@@ -87,18 +91,16 @@ pub fn run(scenario: &Scenario, plan: &Plan, policy: Policy, settings: Settings)
 }
 
 impl World {
-    pub(crate) fn new(
-        scenario: Scenario,
-        plan: &Plan,
-        policy: Policy,
-        mut settings: Settings,
-    ) -> World {
+    pub(crate) fn new(scenario: Scenario, plan: &Plan, policy: Policy) -> World {
         // All memory follows as fast as it moves.
-        settings.usher_pace = scenario
-            .topology
-            .slowest_near()
-            .outbound
-            .min(THROUGHPUT_MAX);
+        let foresight = Foresight {
+            pace: scenario
+                .topology
+                .slowest_near()
+                .outbound
+                .min(THROUGHPUT_MAX),
+            ..Foresight::default()
+        };
         let mut random = Random::new(scenario.seed ^ 0x5eed);
         let nodes: Vec<Node> = plan.machines.iter().map(|m| Node::new(*m)).collect();
         let ids: Vec<NodeId> = (0..nodes.len() as u64).map(NodeId).collect();
@@ -109,14 +111,14 @@ impl World {
         let processes = plan.jobs.iter().map(|job| Process::new(*job)).collect();
         let mut world = World {
             scenario,
-            settings,
+            foresight,
             policy,
             now: 0,
             omniscient: (policy == Policy::Omniscient).then(|| Omniscient::new(&nodes)),
             nodes,
             boards,
             processes,
-            rules: Rules::default(),
+            schedulers: HashMap::new(),
             ids,
             outcome: Outcome::default(),
             builds: plan
@@ -135,7 +137,7 @@ impl World {
         for job in &plan.earlier {
             world.nodes[job.home as usize]
                 .learned
-                .learn(job.program, job.need);
+                .keep(&[lesson(job)], 1.0);
         }
         for node in 0..world.nodes.len() as u32 {
             let phase =
@@ -197,6 +199,7 @@ impl World {
                 }
             }
             Event::Land(process, node) => self.land(process, node),
+            Event::Prepared(job, node, executable) => self.prepared(job, node, executable),
             Event::Build(index, event) => self.continue_build(index, event),
             Event::Fail(node) => self.fail(node),
             Event::Repair(node) => {
@@ -231,28 +234,21 @@ impl World {
 
     /// Brings a process to life, with what its home expects of its program.
     pub(crate) fn create(&mut self, process: u32) {
-        let home = self.processes[process as usize].job.home;
-        let need = self.nodes[home as usize]
+        let job = self.processes[process as usize].job;
+        let known = self.nodes[job.home as usize]
             .learned
-            .expect_or_guess(self.processes[process as usize].job.program, &self.settings);
-        let now = self.now;
+            .latest(usize::MAX, 1.0);
+        let entry = known.iter().find(|entry| entry.program() == job.program);
         let p = &mut self.processes[process as usize];
-        p.fate = Fate::There;
-        p.since = now;
-        p.expected_cpu = need.cpu;
-        p.expected_memory = need.memory;
-        p.expected_basis = need.basis;
+        (p.fate, p.since) = (Fate::There, self.now);
+        p.expected_memory = entry.map_or(0, |entry| entry.record().typical.usage.memory);
     }
 
     /// Lets a process run on this node from now on.
     pub(crate) fn begin(&mut self, node: u32, process: u32) {
         self.advance(node);
+        self.report_arrival(process, node);
         let p = &mut self.processes[process as usize];
-        if let Some(index) = p.build.filter(|_| p.moves > 0) {
-            self.builds[index]
-                .slots
-                .settle(process.cast_signed(), NodeId(node.into()));
-        }
         p.node = node;
         p.since = self.now;
         self.nodes[node as usize].running.push(process);
@@ -284,7 +280,7 @@ impl World {
         if passed <= 0.0 || n.running.is_empty() {
             return;
         }
-        let shares = n.shares_now(node, &self.processes, &self.settings);
+        let shares = n.shares_now(node, &self.processes);
         for process in &n.running {
             let p = &mut self.processes[*process as usize];
             p.got += passed * p.rate(node, shares, &self.scenario.topology);
@@ -315,7 +311,7 @@ impl World {
         if n.running.is_empty() {
             return;
         }
-        let shares = n.shares_now(node, &self.processes, &self.settings);
+        let shares = n.shares_now(node, &self.processes);
         let next = n
             .running
             .iter()
@@ -340,14 +336,12 @@ impl World {
         p.fate = fate;
         p.ended = self.now;
         self.open -= 1;
-        if fate == Fate::Done {
-            let home = p.job.home;
-            let (program, need) = (p.job.program, p.job.need);
-            self.nodes[home as usize].learned.learn(program, need);
-        }
-        if let Some(index) = p.build {
-            self.outcome.builds[index] = (self.now - BEGINS) as f64 / SECOND as f64;
-            self.push(self.now, Event::Build(index, BuildEvent::Ended(process)));
+        match p.build {
+            Some(index) => {
+                self.outcome.builds[index] = (self.now - BEGINS) as f64 / SECOND as f64;
+                self.push(self.now, Event::Build(index, BuildEvent::Ended(process)));
+            }
+            None => self.end_command(process),
         }
     }
 
@@ -363,9 +357,14 @@ impl World {
         self.serve_calls(node);
         self.watch_memory(node);
         match self.policy {
-            Policy::Ours | Policy::Mosix => {
+            Policy::Ours => {
                 self.gossip(node);
-                self.consider(node);
+                self.evict_from(node);
+                self.schedule_commands_on(node);
+            }
+            Policy::Mosix => {
+                self.gossip(node);
+                self.consider_mosix(node);
             }
             Policy::Omniscient => self.improve(node),
             Policy::Stay | Policy::RoundRobin => {}
@@ -375,7 +374,7 @@ impl World {
     /// Charges the homes of a node's guests for the calls of one step. A guest whose home is a step behind loses that step.
     fn serve_calls(&mut self, node: u32) {
         let n = &self.nodes[node as usize];
-        let shares = n.shares_now(node, &self.processes, &self.settings);
+        let shares = n.shares_now(node, &self.processes);
         for process in n.running.clone() {
             let p = &self.processes[process as usize];
             if p.job.home != node && p.job.need.traffic.round_trips > 0.0 {
@@ -445,11 +444,6 @@ impl World {
             version: JOBS_VERSION,
             closed: false,
         }
-    }
-
-    /// Load vector of the node at this moment, undamped.
-    pub(crate) fn load_now(&mut self, node: u32) -> Load {
-        self.load(node, self.nodes[node as usize].count() as f64)
     }
 
     fn watch_memory(&mut self, node: u32) {

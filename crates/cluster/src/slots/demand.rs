@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-/// Share of the time from which a process needs a core.
-const NEEDS_CORE: f64 = 0.5;
-/// Weight of the former samples beside a new one.
-const KEPT: f64 = 0.8;
+use crate::tuning::{KEPT, NEEDS_CORE};
 
 /// The share of the time in which a process has lately run, or waited for a core.
 #[derive(Debug, Clone, Copy)]
@@ -14,13 +11,17 @@ pub(super) struct Demand {
     sampled: Option<Duration>,
 }
 
-impl Demand {
-    /// That of a new process.
-    pub(super) const FULL: Demand = Demand {
-        share: 1.0,
-        sampled: None,
-    };
+/// That of a new process.
+impl Default for Demand {
+    fn default() -> Demand {
+        Demand {
+            share: 1.0,
+            sampled: None,
+        }
+    }
+}
 
+impl Demand {
     /// Takes in that the process has used `cpu` seconds since its last sample. A sleep says nothing about its next work.
     pub(super) fn sample(&mut self, cpu: f64, is_runnable: impl FnOnce() -> bool, now: Duration) {
         let last = self.sampled.replace(now).unwrap_or(now);

@@ -9,13 +9,10 @@ mod properties;
 
 use std::time::Duration;
 
-use super::nodes::Counts;
-use super::{Pid, Process, Slots, spare_work};
-
-/// The memory of a command, until one that computes has ended.
-const ASSUMED_BYTES: u64 = 512 << 20;
-/// Time after which one of the waiting processes starts at home without room. Those that fill home may be spinning for its lock.
-const STARVED_AFTER: Duration = Duration::from_secs(60);
+use super::process::Process;
+use super::{Pid, Slots, spare_work};
+use crate::nodes::Counts;
+use crate::tuning::{ASSUMED_BYTES, STARVED_AFTER};
 
 impl Process {
     fn expected_memory(&self) -> u64 {
@@ -66,7 +63,7 @@ impl Slots {
         let room_on = |node| {
             let cores = nodes.cores(node) as u32;
             let slots = match node == nodes.home {
-                true if nodes.spares_home && nodes.open(now).count() > 1 => 0,
+                true if nodes.options.spares_home && nodes.open(now).count() > 1 => 0,
                 true => given.unwrap_or(cores),
                 false => given.unwrap_or(cores + spare_work(cores)),
             };
@@ -85,6 +82,7 @@ impl Slots {
         let is_admitted = self.admit_at_home(memory, &held, || may_wait, now);
         if is_admitted {
             self.give_slot(pid, self.nodes.home, memory, now);
+            self.last_placement = Some(now);
         }
         is_admitted
     }

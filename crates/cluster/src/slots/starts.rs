@@ -4,11 +4,17 @@ use std::collections::{BTreeSet, HashMap};
 use std::mem::take;
 use std::time::Duration;
 
-use super::kinds::{Expected, LONG_SECONDS};
-use super::nodes::{Counts, Request};
-use super::{Pid, Pool, Process, Slots, Start, State, Step, Usage};
+use super::kinds::Expected;
+use super::process::{Pool, Process, State};
+use super::{Pid, Slots, Step};
+use crate::choice::{self, Birth, Nature, Request, Stage};
+use crate::explanation::{Decision, Figures, Why};
+use crate::grants::Claim;
+use crate::learned::Usage;
 use crate::load::NodeId;
-use crate::program::Executable;
+use crate::nodes::Counts;
+use crate::program::{Executable, Program};
+use crate::tuning::LONG_SECONDS;
 
 /// Most waiting processes for which hosts are prepared at once. Each is compared with all nodes at each event.
 const EXAMINED_MAX: usize = 32;
@@ -28,6 +34,99 @@ struct Pass {
 }
 
 impl Slots {
+    /// Chooses the node of the job's command, before any host has been started. The node daemon has to grant the claim.
+    pub fn place_command(&self, program: Program, now: Duration) -> (Decision, Claim) {
+        let typical = self.kinds.typical(program);
+        let run = typical.unwrap_or_default();
+        let usage = typical.map_or(
+            Usage {
+                cpu: LONG_SECONDS,
+                ..run.usage
+            },
+            |run| run.usage,
+        );
+        let request = Request {
+            stage: Stage::Command {
+                files: run.files,
+                is_measured: run.is_measured,
+            },
+            nature: match typical {
+                None => Nature::Unknown,
+                Some(_) if usage.children > 1.0 && !usage.may_compute() => Nature::Driver,
+                Some(_) => Nature::Computes,
+            },
+            executable: None,
+            usage,
+            threads: 1.0,
+            here: self.nodes.home,
+            barred: &[],
+            taken: &Counts::default(),
+            pool: &Counts::default(),
+        };
+        let decision = choice::choose(&request, &self.nodes, now);
+        let claim = Claim {
+            from: None,
+            to: decision.node,
+            cores: 1.0,
+            memory: usage.memory,
+            charge: 0.0,
+        };
+        (decision, claim)
+    }
+
+    /// Process `pid` has executed `program`. Returns where that starts; `None`: it waits for [`Step::Start`].
+    pub fn executed(
+        &mut self,
+        pid: Pid,
+        program: Program,
+        birth: &Birth,
+        now: Duration,
+    ) -> Option<Decision> {
+        let prescribed = choice::prescribe(birth, &self.nodes);
+        let node = prescribed.map_or(self.nodes.home, |(node, _)| node);
+        let process = Process::executing(program, node, self.remove(pid, false));
+        self.processes.insert(pid, process);
+        let Some((node, why)) = prescribed else {
+            self.put_back(pid);
+            return None;
+        };
+        let state = match why {
+            Why::NamedHost => State::Placed,
+            _ if birth.drives => State::Driver,
+            _ => State::Unplaced,
+        };
+        self.set_state(pid, state, Some(now));
+        self.note_start(pid, now);
+        Some(Decision {
+            node,
+            why,
+            figures: Figures::default(),
+        })
+    }
+
+    /// Has a process wait for another [`Step::Start`].
+    pub fn put_back(&mut self, pid: Pid) {
+        if let Some(process) = self.processes.get_mut(&pid) {
+            self.nodes
+                .reserve(process.node, -take(&mut process.reserved));
+            (process.state, process.active, process.node) = (State::Waiting, None, self.nodes.home);
+            self.waiting.push(pid);
+        }
+    }
+
+    /// A waiting process starts at home without a slot.
+    pub fn release(&mut self, pid: Pid, now: Duration) {
+        self.waiting.retain(|other| *other != pid);
+        self.set_state(pid, State::Unplaced, Some(now));
+    }
+
+    /// A program on a host is judged only when it has filled its caches.
+    fn note_start(&mut self, pid: Pid, now: Duration) {
+        if let Some(process) = self.processes.get_mut(&pid) {
+            process.came = (process.node != self.nodes.home).then_some(now);
+        }
+    }
+
     /// Starts the programs that can. One that waits for a node is not bound to it: it takes any slot that is free sooner.
     pub(super) fn place_waiting(
         &mut self,
@@ -35,42 +134,68 @@ impl Slots {
         now: Duration,
         steps: &mut Vec<Step>,
     ) {
-        let (mut pass, has_hosts) = (None, self.nodes.has_hosts());
+        let mut pass = None;
         for pid in take(&mut self.waiting) {
             let program = self.processes[&pid].program;
             let may_wait = || may_wait(pid);
             let start = match self.expect(program) {
-                Expected::Helper => Some(Start::Helper),
-                Expected::Unknown if !has_hosts => Some(Start::NoHost),
-                Expected::Unknown => self.may_probe(program.executable()).then_some(Start::Probe),
+                Expected::Helper => Some(self.choose_without_slot(Nature::Helper, now)),
+                Expected::Unknown => Some(self.choose_without_slot(Nature::Unknown, now))
+                    .filter(|it| it.why != Why::Unknown || self.may_probe(program.executable())),
                 Expected::MakesCalls(usage) => {
                     let pass = pass.get_or_insert_with(|| self.begin_pass());
                     let starts = self.take_room_at_home(pid, usage, pass, may_wait, now);
-                    starts.then_some(Start::Helper)
+                    starts.then(|| self.choose_without_slot(Nature::Helper, now))
                 }
                 Expected::Computes(usage) => {
                     let pass = pass.get_or_insert_with(|| self.begin_pass());
-                    match has_hosts {
-                        true => self.take_slot(pid, usage, pass, may_wait, now, steps),
-                        false => {
-                            let starts = self.take_room_at_home(pid, usage, pass, may_wait, now);
-                            starts.then_some(Start::NoHost)
-                        }
-                    }
+                    self.take_slot(pid, usage, pass, may_wait, now, steps)
                 }
             };
             match start {
                 None => self.waiting.push(pid),
-                Some(Start::Probe) => {
+                Some(Decision {
+                    why: Why::Unknown, ..
+                }) => {
                     self.probes.insert(pid);
                     self.set_state(pid, State::Probe, Some(now));
                 }
-                Some(Start::Helper | Start::NoHost) => {
-                    self.set_state(pid, State::Unplaced, Some(now))
+                Some(_) if self.is_waiting(pid) => self.set_state(pid, State::Unplaced, Some(now)),
+                Some(_) => {
+                    self.last_placement = Some(now);
+                    self.note_start(pid, now);
                 }
-                Some(Start::Slot(_)) => {}
             }
             steps.extend(start.map(|start| Step::Start(pid, start)));
+        }
+    }
+
+    fn choose_without_slot(&self, nature: Nature, now: Duration) -> Decision {
+        let none = &Counts::default();
+        choice::choose(
+            &self.request(nature, Usage::default(), none, none),
+            &self.nodes,
+            now,
+        )
+    }
+
+    fn request<'a>(
+        &self,
+        nature: Nature,
+        usage: Usage,
+        taken: &'a Counts,
+        pool: &'a Counts,
+    ) -> Request<'a> {
+        Request {
+            stage: Stage::Program,
+            nature,
+            executable: None,
+            usage,
+            threads: 1.0,
+            here: self.nodes.home,
+            barred: &[],
+            taken,
+            pool,
         }
     }
 
@@ -100,29 +225,32 @@ impl Slots {
         may_wait: impl FnOnce() -> bool,
         now: Duration,
         steps: &mut Vec<Step>,
-    ) -> Option<Start> {
+    ) -> Option<Decision> {
         if pass.awaiting_hosts >= EXAMINED_MAX {
             return None;
         }
-        let node = self.choose_node(pid, usage, pass, now);
+        let decision = self.choose_slot(pid, usage, pass, now);
+        let node = decision.node;
         if node == self.nodes.home {
             if !self.take_room_at_home(pid, usage, pass, may_wait, now) {
                 return None;
             }
+        } else {
+            pass.taken.add(node, 1.0);
+            if !self.prepare(node, self.processes[&pid].program.executable(), now, steps) {
+                pass.awaiting_hosts += 1;
+                return None;
+            }
+            self.hold(pid, node, usage, pass);
+        }
+        // Without hosts it is planned with its pool when one comes.
+        if self.nodes.has_hosts() {
             self.give_slot(pid, node, 0, now);
-            return Some(Start::Slot(node));
         }
-        pass.taken.add(node, 1.0);
-        if !self.prepare(node, self.processes[&pid].program.executable(), now, steps) {
-            pass.awaiting_hosts += 1;
-            return None;
-        }
-        self.hold(pid, node, usage, pass);
-        self.give_slot(pid, node, 0, now);
-        Some(Start::Slot(node))
+        Some(decision)
     }
 
-    fn choose_node(&self, pid: Pid, usage: Usage, pass: &mut Pass, now: Duration) -> NodeId {
+    fn choose_slot(&self, pid: Pid, usage: Usage, pass: &mut Pass, now: Duration) -> Decision {
         let pool @ (parent, program) = self.processes[&pid].pool();
         let workers = || self.count(|other| other.pool() == pool && other.state == State::Placed);
         let pool = match parent.is_some() && usage.cpu >= LONG_SECONDS {
@@ -130,17 +258,12 @@ impl Slots {
             false => &mut Counts::default(),
         };
         let request = Request {
-            executable: program.executable(),
-            usage,
-            here: self.nodes.home,
-            is_running: false,
-            threads: 1.0,
-            taken: &pass.taken,
-            pool,
+            executable: Some(program.executable()),
+            ..self.request(Nature::Computes, usage, &pass.taken, pool)
         };
-        let node = self.nodes.choose(&request, now);
-        pool.add(node, 1.0);
-        node
+        let decision = choice::choose(&request, &self.nodes, now);
+        pool.add(decision.node, 1.0);
+        decision
     }
 
     /// Returns whether process `pid`, which needs a core of home, starts there now.

@@ -1,6 +1,10 @@
+mod rounds;
+
 use super::*;
+use crate::choice::Birth;
 use crate::link::{Link, Traffic};
 use crate::load::Load;
+use crate::tuning::{IDLE_AFTER, PLACING_FOR};
 
 const HOME: NodeId = NodeId(0);
 const NOW: Duration = Duration::from_secs(1);
@@ -11,10 +15,43 @@ fn program(name: &str) -> Program {
 }
 
 fn offers(nodes: u64, link: Link) -> Vec<Offer> {
-    Vec::from_iter((0..nodes).map(|node| Offer {
-        load: Load::idle(NodeId(node), 1 << 30),
-        link,
-    }))
+    Vec::from_iter((0..nodes).map(|node| Offer::new(Load::idle(NodeId(node), 1 << 30), link)))
+}
+
+/// A step without its figures.
+#[derive(Debug, PartialEq)]
+enum Done {
+    Start(Pid, Start),
+    Prepare(NodeId),
+    Move(Vec<(Pid, NodeId)>),
+}
+
+#[derive(Debug, PartialEq)]
+enum Start {
+    Probe,
+    Helper,
+    NoHost,
+    Slot(NodeId),
+}
+
+impl From<Step> for Done {
+    fn from(step: Step) -> Done {
+        match step {
+            Step::Start(pid, Decision { node, why, .. }) => Done::Start(
+                pid,
+                match why {
+                    Why::Unknown => Start::Probe,
+                    Why::Helper => Start::Helper,
+                    Why::NoGuests => Start::NoHost,
+                    _ => Start::Slot(node),
+                },
+            ),
+            Step::Prepare(node, _) => Done::Prepare(node),
+            Step::Move(moves) => Done::Move(Vec::from_iter(
+                moves.iter().map(|it| (it.pid, it.decision.node)),
+            )),
+        }
+    }
 }
 
 /// A job whose driver runs.
@@ -26,37 +63,61 @@ impl Job {
     }
 
     fn new(offers: &[Offer], spares_home: bool) -> Job {
-        let mut slots = Slots::new(HOME, spares_home);
+        let options = Options {
+            places: true,
+            spares_home,
+            ..Options::default()
+        };
+        let mut slots = Slots::new(HOME, options, None);
         slots.offer(offers, Terms::default(), 0.0);
-        slots.executed(DRIVER, program("make"));
-        slots.release(DRIVER, true, NOW);
+        slots.executed(
+            DRIVER,
+            program("make"),
+            &Birth {
+                drives: true,
+                ..Birth::default()
+            },
+            NOW,
+        );
         Job(slots)
     }
 
     /// Takes the steps, with hosts that are prepared at once. Returns the other ones.
-    fn steps(&mut self) -> Vec<Step> {
-        let mut others = Vec::new();
-        for now in [Duration::ZERO, NOW, NOW] {
-            for step in self.0.steps(|_| false, now) {
-                others.extend(self.prepare(step));
-            }
-        }
-        others
+    fn steps(&mut self) -> Vec<Done> {
+        let all = [Duration::ZERO, NOW, NOW]
+            .into_iter()
+            .flat_map(|now| self.steps_at(now));
+        all.filter(|done| !matches!(done, Done::Prepare(_)))
+            .collect()
     }
 
-    /// Returns the step unless it is a preparation.
-    fn prepare(&mut self, step: Step) -> Option<Step> {
-        let Step::Prepare(node, executable) = step else {
-            return Some(step);
-        };
-        self.0.prepared(node, executable);
-        None
+    /// Takes the steps of one moment.
+    fn steps_at(&mut self, now: Duration) -> Vec<Done> {
+        let steps = self.0.steps(|_| false, now);
+        for step in &steps {
+            if let Step::Prepare(node, executable) = step {
+                self.0.prepared(*node, *executable);
+            }
+        }
+        steps.into_iter().map(Done::from).collect()
+    }
+
+    /// Returns the moves that a round would decide then.
+    fn moves_at(&self, now: Duration) -> Vec<(Pid, NodeId)> {
+        let decided = self
+            .0
+            .processes
+            .keys()
+            .filter_map(|pid| Some((*pid, self.0.explain(*pid, now)?.node)));
+        decided
+            .filter(|(pid, node)| self.0.node(*pid) != Some(*node))
+            .collect()
     }
 
     fn spawn(&mut self, pids: impl IntoIterator<Item = Pid>, name: &str) -> &mut Job {
         for pid in pids {
             self.0.forked(pid, DRIVER);
-            self.0.executed(pid, program(name));
+            self.0.executed(pid, program(name), &Birth::default(), NOW);
         }
         self
     }
@@ -97,13 +158,18 @@ fn compiler() -> Usage {
 fn one_probe_decides_for_all_runs_of_a_new_program() {
     let mut job = Job::on(4);
     for _ in 0..100 {
-        job.0.executed(2, Program::new(b"cc1", &["--version"]));
+        job.0.executed(
+            2,
+            Program::new(b"cc1", &["--version"]),
+            &Birth::default(),
+            NOW,
+        );
         job.steps();
     }
     job.0.ended(2);
     assert_eq!(
         job.spawn(2..6, "cc1").steps(),
-        [Step::Start(2, Start::Probe)]
+        [Done::Start(2, Start::Probe)]
     );
     assert_eq!(job.compute(2, 0.01).steps(), []);
     assert_eq!(job.compute(2, 0.05).spread(), [1; 4]);
@@ -120,7 +186,7 @@ fn a_probe_that_ends_forks_or_sleeps_releases_the_others_at_home() {
         let mut job = Job::on(4);
         job.spawn(2..4, "gcc").steps();
         event(&mut job.0);
-        assert_eq!(job.steps(), [Step::Start(3, Start::Helper)]);
+        assert_eq!(job.steps(), [Done::Start(3, Start::Helper)]);
     }
 }
 
@@ -155,31 +221,23 @@ fn a_short_job_prepares_one_host_and_does_not_wait_for_it() {
         .0
         .steps(|_| false, NOW);
     assert_eq!(
-        steps,
-        [
-            Step::Start(2, Start::Slot(HOME)),
-            Step::Prepare(NodeId(1), program("cc1").executable())
-        ]
+        Vec::from_iter(steps.into_iter().map(Done::from)),
+        [Done::Start(2, Start::Slot(HOME)), Done::Prepare(NodeId(1))]
     );
     job.compute(2, 0.3).0.ended(2);
-    assert_eq!(
-        job.0.steps(|_| false, NOW),
-        [Step::Start(3, Start::Slot(HOME))]
-    );
+    assert_eq!(job.steps_at(NOW), [Done::Start(3, Start::Slot(HOME))]);
 }
 
 #[test]
-fn forked_workers_leave_together_and_once() {
+fn forked_workers_leave_together_and_pause_when_they_are_brought_back() {
     let mut job = Job::on(8);
     (2..10).for_each(|pid| job.0.forked(pid, DRIVER));
     assert_eq!(job.compute(2, 0.05).steps(), []);
-    job.compute(3, 0.2).steps();
-    for step in job.compute(3, 0.25).0.steps(|_| false, NOW) {
-        job.prepare(step);
-    }
-    assert!(matches!(&job.compute(3, 0.3).steps()[..], [Step::Move(moves)] if moves.len() == 7));
+    job.compute(3, 0.2).steps_at(Duration::ZERO);
+    job.compute(3, 0.25).steps_at(NOW);
+    assert!(matches!(&job.compute(3, 0.3).steps()[..], [Done::Move(moves)] if moves.len() == 7));
     assert_eq!(job.spread(), [1; 8]);
-    (2..10).for_each(|pid| job.0.settle(pid, HOME));
+    (2..10).for_each(|pid| job.0.settle(pid, HOME, NOW));
     assert_eq!(job.compute(4, 9.0).steps(), []);
 }
 
@@ -254,7 +312,7 @@ fn hosts_that_are_busy_full_or_lost_are_avoided_and_home_can_be_spared() {
     job.0.offer(&offers[..1], Terms::default(), 0.0);
     assert_eq!(
         job.spawn([5], "cc1").steps(),
-        [Step::Start(5, Start::NoHost)]
+        [Done::Start(5, Start::NoHost)]
     );
 }
 
@@ -270,12 +328,14 @@ fn only_a_free_slot_is_worth_a_move_and_only_when_no_program_is_about_to_take_it
     };
     (2..7).for_each(|pid| _ = job.compute(pid, 2.0));
     for pid in on(&job, 1) {
-        assert!(job.0.better_nodes(NOW + PLACING_FOR).is_empty());
+        assert!(job.moves_at(NOW + PLACING_FOR).is_empty());
         job.0.ended(pid);
     }
-    assert!(job.0.better_nodes(NOW).is_empty());
-    let expected = on(&job, 2).into_iter().map(|pid| (pid, NodeId(1)));
-    assert_eq!(job.0.better_nodes(NOW + PLACING_FOR), expected.collect());
+    assert!(job.moves_at(NOW).is_empty());
+    assert_eq!(
+        job.moves_at(NOW + PLACING_FOR),
+        [(on(&job, 2)[0], NodeId(1))]
+    );
 }
 
 #[test]
@@ -302,7 +362,7 @@ fn a_process_holds_a_slot_for_each_thread_that_computes() {
         offers.iter_mut().for_each(|offer| offer.load.cores = 4);
         let mut job = Job::new(&offers, true);
         job.learn("cc1", compiler()).spawn([2], "xz").steps();
-        job.0.settle(2, NodeId(1));
+        job.0.settle(2, NodeId(1), NOW);
         for runnable in samples {
             job.compute(2, 2.0).0.count_threads(2, *runnable);
         }
@@ -322,12 +382,9 @@ fn threads_are_worth_a_move_to_more_cores() {
     let mut job = Job::new(&offers, false);
     job.spawn([2], "xz").steps();
     assert_eq!(job.compute(2, 2.0).spread(), [1, 0]);
-    assert!(job.0.better_nodes(NOW + PLACING_FOR).is_empty());
+    assert!(job.moves_at(NOW + PLACING_FOR).is_empty());
     (0..2).for_each(|_| job.0.count_threads(2, 4));
-    assert_eq!(
-        job.0.better_nodes(NOW + PLACING_FOR),
-        [(2, NodeId(1))].into()
-    );
+    assert_eq!(job.moves_at(NOW + PLACING_FOR), [(2, NodeId(1))]);
 }
 
 /// A run that needs a core mostly for its system calls.
@@ -385,7 +442,7 @@ fn nothing_waits_for_room_that_its_own_command_holds_or_that_never_comes() {
     job.learn("rank", linker()).spawn([2, 3], "mpirun").steps();
     for (pid, parent) in [(10, 2), (11, 3), (12, 2)] {
         job.0.forked(pid, parent);
-        job.0.executed(pid, program("rank"));
+        job.0.executed(pid, program("rank"), &Birth::default(), NOW);
     }
     assert_eq!(starting(&mut job, &[], NOW), [10, 12]);
     assert_eq!(starting(&mut job, &[], 100 * NOW), [11]);
@@ -440,8 +497,10 @@ fn the_child_of_a_parent_that_has_computed_gets_its_core() {
     job.learn("m4", compiler()).spawn([2], "perl").steps();
     job.compute(2, 0.3).steps();
     job.0.forked(3, 2);
-    job.compute(2, 0.4).0.executed(3, program("m4"));
-    assert_eq!(job.steps(), [Step::Start(3, Start::Slot(HOME))]);
+    job.compute(2, 0.4)
+        .0
+        .executed(3, program("m4"), &Birth::default(), NOW);
+    assert_eq!(job.steps(), [Done::Start(3, Start::Slot(HOME))]);
     job.compute(2, 0.5).spawn([4], "m4");
     assert_eq!(job.spread(), [2, 1]);
 }
@@ -473,7 +532,7 @@ fn serving_drives_programs_away_only_while_the_job_is_parallel() {
 }
 
 /// Where a program starts beside a process at home that has used these `shares` of a core, a second each.
-fn start_beside(shares: &[f64], is_runnable: bool) -> Vec<Step> {
+fn start_beside(shares: &[f64], is_runnable: bool) -> Vec<Done> {
     let mut job = Job::on(2);
     job.learn("perl", compiler()).spawn([2], "server").steps();
     let (mut cpu, mut now) = (0.0, NOW);
@@ -487,7 +546,7 @@ fn start_beside(shares: &[f64], is_runnable: bool) -> Vec<Step> {
 
 #[test]
 fn a_process_that_mostly_sleeps_leaves_its_core_to_others() {
-    let on = |node| [Step::Start(3, Start::Slot(NodeId(node)))];
+    let on = |node| [Done::Start(3, Start::Slot(NodeId(node)))];
     assert_eq!(start_beside(&[0.1; 6], false), on(0));
     // It gets no more, pauses only briefly, or has begun to compute.
     assert_eq!(start_beside(&[0.1; 6], true), on(1));
@@ -509,7 +568,7 @@ fn a_worker_that_mostly_waits_for_home_takes_the_core_of_one_that_sleeps_there()
         ..computed(1.0)
     };
     job.compute(2, 1.0).0.sampled(3, waiting, || true, NOW);
-    assert!(job.0.better_nodes(NOW).is_empty());
+    assert!(job.moves_at(NOW).is_empty());
     job.0.sampled(2, computed(1.0), || false, NOW + IDLE_AFTER);
-    assert_eq!(job.0.better_nodes(NOW + IDLE_AFTER), [(3, HOME)].into());
+    assert_eq!(job.moves_at(NOW + IDLE_AFTER), [(3, HOME)]);
 }

@@ -10,15 +10,18 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use cluster::link::{Measurement, Traffic};
+use cluster::grants::Answer;
+use cluster::learned::Entry;
+use cluster::link::Measurement;
 use cluster::load::{Features, JOBS_VERSION, Load};
-use cluster::slots::{Offer, Terms};
+use cluster::nodes::{Offer, Terms};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, UnixAddr, setsockopt, socket, sockopt};
 use nix::sys::time::{TimeVal, TimeValLike};
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use serde::{Deserialize, Serialize};
 
 use crate::api::paths::sockets;
+use crate::api::scheduling::{Asker, Claim, Report};
 use crate::api::{job_daemon, json_line, slurm};
 use crate::release::{self, NOT_UNDERSTOOD};
 
@@ -60,28 +63,31 @@ pub enum Request {
         #[serde(default)]
         confined: bool,
     },
-    /// Asks where this program would run best.
-    Place {
-        /// Path of the executable.
-        executable: String,
-        /// Arguments, the first not included.
-        arguments: Vec<String>,
-        /// The nodes that its job may use; `None`: all.
-        #[serde(default)]
-        nodes: Option<Vec<String>>,
-        /// Whether the job is confined.
-        #[serde(default)]
-        confined: bool,
-        /// Its process and job.
-        #[serde(default)]
-        context: StartContext,
-    },
     /// Asks how many cores a job of this user can use.
     Cores {
         /// The nodes that the job may use; `None`: all.
         nodes: Option<Vec<String>>,
         /// Whether the job is confined.
         confined: bool,
+        /// The job, if it runs.
+        #[serde(default)]
+        asker: Option<Asker>,
+    },
+    /// A job has chosen nodes for some of its processes, and asks for them.
+    Claim {
+        /// See [`Asker::job`].
+        job: u64,
+        /// The [`Cores::version`] on which its choice rests.
+        version: u64,
+        /// All or none are granted.
+        claims: Vec<Claim>,
+    },
+    /// A job says what has happened.
+    Report {
+        /// See [`Asker::job`].
+        job: u64,
+        /// What has.
+        report: Report,
     },
     /// The job needs the ssh hosts whose [logins are deferred](Logins::are_deferred).
     LogIn,
@@ -98,16 +104,6 @@ pub enum Request {
         node: String,
         /// Pid of the runtime.
         pid: u32,
-    },
-    /// Asks why this process of a job of this node stays where it is, or where it would go.
-    Why {
-        /// The process.
-        pid: i32,
-    },
-    /// Programs have ended: learn what they needed.
-    Ran {
-        /// Each.
-        runs: Vec<Run>,
     },
     /// A process has outlived its host.
     Recovered {
@@ -163,34 +159,6 @@ pub enum Request {
     Hold,
 }
 
-/// The circumstances in which a program starts.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct StartContext {
-    /// Its process; `None`: the program does not start, it runs already.
-    pub pid: Option<i32>,
-}
-
-/// A run of a program, which has ended.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Run {
-    /// Path of the executable.
-    pub executable: String,
-    /// Arguments, the first not included.
-    pub arguments: Vec<String>,
-    /// CPU time in seconds at home, not weighed by the node's speed.
-    pub cpu: f64,
-    /// CPU time used on other nodes, by name.
-    pub away: Vec<(String, f64)>,
-    /// Most memory at any time, in bytes.
-    pub memory: u64,
-    /// Traffic as a guest, with an estimate for its time at home.
-    #[serde(default)]
-    pub traffic: Traffic,
-    /// Size of its mapped files in bytes.
-    #[serde(default)]
-    pub files: u64,
-}
-
 /// The daemon's reply.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -199,17 +167,10 @@ pub enum Reply {
     Status(Box<Status>),
     /// To [`Request::Invite`]: the invitation.
     Invitation(String),
-    /// To [`Request::Place`].
-    Place {
-        /// Name of the node; `None`: home.
-        node: Option<String>,
-        /// The reason and the figures that led to it.
-        why: String,
-    },
     /// To [`Request::Cores`].
     Cores(Cores),
-    /// To [`Request::Why`]: the decision in words; `None`: nothing is known of the process.
-    Why(Option<String>),
+    /// To [`Request::Claim`].
+    Claimed(Answer),
     /// To [`Request::Events`], oldest first.
     Events(Vec<Event>),
     /// To [`Request::Cache`].
@@ -244,6 +205,12 @@ pub struct Cores {
     /// What those nodes and home offer, by name.
     #[serde(default)]
     pub offers: BTreeMap<String, Offer>,
+    /// Names these offers in a [claim](Request::Claim).
+    #[serde(default)]
+    pub version: u64,
+    /// What earlier jobs have learned, for a [new](Asker::is_new) one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub learned: Vec<Entry>,
     /// What home's configuration allows.
     #[serde(default)]
     pub terms: Terms,
@@ -596,7 +563,24 @@ impl Client {
     /// # Errors
     /// As [`ask`](Self::ask).
     pub fn cores(self, nodes: Option<Vec<String>>, confined: bool) -> anyhow::Result<Cores> {
-        match self.ask(&Request::Cores { nodes, confined })? {
+        self.offers(nodes, confined, None)
+    }
+
+    /// The same for a job that runs, with its offers.
+    ///
+    /// # Errors
+    /// As [`ask`](Self::ask).
+    pub fn offers(
+        self,
+        nodes: Option<Vec<String>>,
+        confined: bool,
+        asker: Option<Asker>,
+    ) -> anyhow::Result<Cores> {
+        match self.ask(&Request::Cores {
+            nodes,
+            confined,
+            asker,
+        })? {
             Reply::Cores(cores) => Ok(cores),
             _ => bail!("unexpected reply from the node daemon"),
         }

@@ -203,6 +203,9 @@ pub struct Description {
     pub calls: Vec<(String, u64)>,
     /// Nodes on which it ran before, oldest first; at most [`STAYS_MAX`], the latest.
     pub stays: Vec<Stay>,
+    /// What its job's scheduler decides for it at present, [in words](super::reason); `None`: the job moves nothing by itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub decision: Option<String>,
 }
 
 /// A time on one node, which is over.
@@ -295,9 +298,12 @@ pub struct Process {
     /// Whether a trial has shown that it is slow apart from the processes that share its memory.
     #[serde(default)]
     pub tied: bool,
-    /// Name of the node on which its job has a much better slot for it.
+    /// Name of the node to which its job is about to move it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub better: Option<String>,
+    /// The cores that it holds, by its job's samples.
+    #[serde(default)]
+    pub cores: f64,
     /// CPU time in seconds, at home and where it runs now; that of nodes it has left is not known.
     pub cpu: f64,
     /// CPU time in seconds on its present node; `None`: the host has not reported it.

@@ -27,21 +27,14 @@ pub fn split(text: &str) -> (&str, Option<&str>) {
 
 #[cfg(test)]
 mod tests {
-    use cluster::explanation::{Action, Figures, Why};
+    use cluster::explanation::{Figures, Why};
 
     use super::*;
 
     #[test]
     fn figures_can_be_taken_off() {
-        let (action, why, figures) = (Action::Stay, Why::HomeIdle, Figures::default());
-        let text = of(
-            &Decision {
-                action,
-                why,
-                figures,
-            },
-            "a",
-        );
+        let (node, why, figures) = (Default::default(), Why::HomeIdle, Figures::default());
+        let text = of(&Decision { node, why, figures }, "a");
         assert_eq!(
             split(&text),
             ("a has idle cores", Some(&*figures.to_string()))

@@ -76,8 +76,8 @@ pub(super) fn of(daemon: &Daemon) -> Present {
             pid: *pid,
             name: process.name.clone(),
             host: members.by_id(process.here).map(|host| host.name.clone()),
-            memory: process.need.memory,
-            busy: process.need.cpu > 0.0,
+            memory: process.usage.memory,
+            busy: process.cores > 0.0,
             moving: process.leaving,
         })
         .collect();

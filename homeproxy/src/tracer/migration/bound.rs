@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use reasons::Reason;
 
 /// Shortest and longest stay at home.
-pub(crate) const STAY_MIN: Duration = Duration::from_secs(1);
-pub(crate) const STAY_MAX: Duration = Duration::from_secs(300);
+const STAY_MIN: Duration = Duration::from_secs(1);
+const STAY_MAX: Duration = Duration::from_secs(300);
 /// The stay is reset when a process needs home again only after this multiple of its last stay.
 const SOON: u32 = 16;
 

@@ -163,6 +163,14 @@ impl Tracer {
         }
     }
 
+    /// Returns the nodes that cannot run process `pid`.
+    pub(in crate::tracer) fn unfit_nodes(&self, pid: i32) -> Vec<u32> {
+        self.processes.get(pid).map_or(Vec::new(), |process| {
+            let home = process.stranded.as_ref().map(|_| HOME_NODE);
+            process.refused.nodes().into_iter().chain(home).collect()
+        })
+    }
+
     /// Says which nodes cannot run a process, if there are some.
     pub(in crate::tracer) fn refusing_nodes(&self, process: &Process) -> Option<Reason> {
         let nodes = process.refused.nodes().into_iter();

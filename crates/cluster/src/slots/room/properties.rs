@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::choice::{Birth, Options};
+use crate::learned::Usage;
 use crate::link::{Link, Traffic};
 use crate::load::{Load, NodeId};
+use crate::nodes::{Offer, Terms};
 use crate::program::Program;
 use crate::random::{Random, below};
-use crate::slots::{Budget, Group, Offer, Pid, Slots, Start, Step, Terms, Usage};
+use crate::slots::{Budget, Group, Pid, Slots, Step};
 
 const HOME: NodeId = NodeId(0);
 const TOOL: Pid = 1;
@@ -43,7 +46,14 @@ impl Build {
             )
         };
         let mut build = Build {
-            slots: Slots::new(HOME, false),
+            slots: Slots::new(
+                HOME,
+                Options {
+                    places: true,
+                    ..Options::default()
+                },
+                None,
+            ),
             budget: Budget::default(),
             now: Duration::ZERO,
             nodes: vec![node(0, 4), node(1, 48), node(2, 16)],
@@ -52,8 +62,15 @@ impl Build {
             running: BTreeMap::new(),
             lost: Vec::new(),
         };
-        build.slots.executed(TOOL, Program::new(b"ninja", &["all"]));
-        build.slots.release(TOOL, true, build.now);
+        build.slots.executed(
+            TOOL,
+            Program::new(b"ninja", &["all"]),
+            &Birth {
+                drives: true,
+                ..Birth::default()
+            },
+            build.now,
+        );
         build
     }
 
@@ -77,6 +94,7 @@ impl Build {
                     ..*load
                 },
                 link: Link::LOOPBACK,
+                neighbours: 0.0,
             }
         };
         let offers = Vec::from_iter(self.nodes.iter().filter(|(_, is_up)| *is_up).map(offer));
@@ -110,7 +128,12 @@ impl Build {
         }
         let room = self.slots.room(None, self.now).unwrap() as usize;
         for pid in self.budget.admit(room.saturating_sub(1)) {
-            self.slots.executed(pid, Program::new(b"cc1", &["x"]));
+            self.slots.executed(
+                pid,
+                Program::new(b"cc1", &["x"]),
+                &Birth::default(),
+                self.now,
+            );
         }
         // Hosts are prepared at a pace.
         for _ in 0..10 {
@@ -119,8 +142,7 @@ impl Build {
             for step in self.slots.steps(may_wait, self.now) {
                 match step {
                     Step::Prepare(node, executable) => self.slots.prepared(node, executable),
-                    Step::Start(pid, Start::Slot(node)) => _ = self.running.insert(pid, (node, 0)),
-                    Step::Start(pid, _) => _ = self.running.insert(pid, (HOME, 0)),
+                    Step::Start(pid, decision) => _ = self.running.insert(pid, (decision.node, 0)),
                     Step::Move(_) => unreachable!("the terms forbid it"),
                 }
             }

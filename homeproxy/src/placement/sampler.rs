@@ -1,27 +1,27 @@
-//! Feeds the job's [`Slots`] with its events and with samples of its processes. `steps.rs` carries out what they decide.
+//! Feeds the job's [`Slots`] with its events and with samples of its processes.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster::load::NodeId;
+use cluster::choice::Birth;
+use cluster::explanation::Decision;
+use cluster::learned::Usage;
 use cluster::program::{Executable, Program};
-use cluster::slots::{Offer, Slots, Start, Step, Terms, Usage};
-use node::api::job::HOME_NODE;
+use cluster::slots::{Slots, Step};
+use cluster::tuning::LONG_SECONDS;
 use node::resources::copy_on_write::{MEASURING_PAUSE, inherited_bytes};
 use node::resources::{cpus, io_calls, memory};
-use reasons::Reason;
 use sys::proc_text::stat::{self, Field};
 use sys::thread::SMALL_STACK_BYTES;
 
-use super::ask_daemon;
+use super::{HOME, new_slots, node_id};
 use crate::accounting::cpu_time::Accounts;
 use crate::accounting::idle_time::{Cause, IdleTime};
 use crate::accounting::profile::cpu_time_us;
 use crate::files::mapped_paths::MappedPaths;
 use crate::hosts::Hosts;
-use crate::inbox::Inbox;
-use crate::inbox::Request;
+use crate::inbox::{Inbox, Offered, Request};
 use crate::job::Job;
 use crate::launch::Launcher;
 use crate::migration::to_host::family;
@@ -31,6 +31,12 @@ use crate::process::deputy::Deputy;
 /// A process is sampled again after a third of its age, but within these bounds.
 const INTERVAL_MIN: Duration = Duration::from_millis(15);
 const INTERVAL_MAX: Duration = Duration::from_millis(500);
+/// The lower bound in a job without slots, where no program waits for what a sample shows.
+const PLAIN_INTERVAL_MIN: Duration = Duration::from_millis(250);
+/// Age from which the figures of a host's guests are asked for. Mostly the node daemon's looks have renewed them before.
+const GUESTS_AGE_MAX: Duration = Duration::from_millis(750);
+/// Most arguments that are read, more than the shape of a program needs.
+pub(super) const ARGUMENTS_MAX: usize = 64;
 /// CPU time from which the memory of a process is sampled. With less it cannot have touched much.
 const MEASURED_FROM_SECONDS: f64 = 0.04;
 /// Most executables whose files are remembered.
@@ -38,8 +44,11 @@ const EXECUTABLES_MAX: usize = 256;
 /// Home's CPU time for a job, relative to that of its home proxy: deputies and helpers take about as much again.
 const SERVED_OF_PROXY: f64 = 2.0;
 
-/// The placement of a job with `--best` or `--jobs`.
-pub(crate) struct Placer {
+pub(crate) struct Sampler {
+    /// Whether the job's new programs get slots.
+    gives_slots: bool,
+    /// Whether all processes are sampled. Otherwise there are no offers, and only those that belong on the job's node are.
+    samples_all: bool,
     hosts: Arc<Hosts>,
     accounts: Arc<Accounts>,
     inbox: Arc<Inbox>,
@@ -55,8 +64,6 @@ pub(crate) struct Placer {
     steps: Vec<Step>,
     has_changed: bool,
     idle: IdleTime,
-    /// The latest offers, to explain decisions.
-    offers: Vec<Offer>,
 }
 
 struct Watched {
@@ -70,20 +77,19 @@ struct Watched {
     stays: Option<Cause>,
 }
 
-impl Placer {
-    /// `None`: the job's programs are not placed.
-    pub(crate) fn of(job: &Arc<Job>) -> Option<Placer> {
-        let setup = &job.setup;
-        (setup.best
-            && (setup.cluster.is_some() || setup.spares_home)
-            && job.hosts.refusal().is_none())
-        .then(|| Placer {
+impl Sampler {
+    pub(crate) fn of(job: &Arc<Job>) -> Sampler {
+        let (setup, may_leave) = (&job.setup, job.hosts.refusal().is_none());
+        let gives_slots = may_leave && setup.best && (setup.cluster.is_some() || setup.spares_home);
+        Sampler {
+            gives_slots,
+            samples_all: gives_slots || may_leave && setup.cluster.is_some(),
             hosts: Arc::clone(&job.hosts),
             accounts: Arc::clone(&job.accounts),
             inbox: Arc::clone(&job.inbox),
             launcher: Launcher::of(job),
             began: job.began,
-            slots: Slots::new(NodeId(HOME_NODE.into()), setup.spares_home),
+            slots: new_slots(setup, gives_slots),
             watched: HashMap::new(),
             due: BTreeSet::new(),
             sampled: Instant::now(),
@@ -91,49 +97,38 @@ impl Placer {
             steps: Vec::new(),
             has_changed: false,
             idle: IdleTime::default(),
-            offers: Vec::new(),
-        })
+        }
     }
 
     pub(crate) fn slots(&self) -> &Slots {
         &self.slots
     }
 
+    pub(super) fn gives_slots(&self) -> bool {
+        self.gives_slots
+    }
+
+    pub(super) fn samples_all(&self) -> bool {
+        self.samples_all
+    }
+
     /// Reports an event; `report` gets the present time.
-    pub(super) fn report(&mut self, report: impl FnOnce(&mut Slots, Duration)) {
-        report(&mut self.slots, self.began.elapsed());
+    pub(super) fn report<T>(&mut self, report: impl FnOnce(&mut Slots, Duration) -> T) -> T {
         self.has_changed = true;
+        report(&mut self.slots, self.began.elapsed())
     }
 
-    pub(crate) fn offered(&mut self, offers: &[Offer], terms: Terms) {
+    pub(crate) fn offered(&mut self, offered: &Offered) {
         let served = SERVED_OF_PROXY * cpu_time_us(std::process::id().cast_signed()) as f64 / 1e6;
-        self.report(|slots, _| slots.offer(offers, terms, served));
-        self.offers = offers.to_vec();
-        let hosts = offers
+        self.slots.remember(&offered.learned);
+        self.report(|slots, _| slots.offer(&offered.offers, offered.terms, served));
+        let hosts = offered
+            .offers
             .iter()
-            .filter(|offer| offer.load.node.0 != u64::from(HOME_NODE));
-        let nearest = hosts
-            .filter_map(|offer| Duration::try_from_secs_f64(offer.link.round_trip).ok())
-            .min();
-        self.idle.round_trip = nearest.unwrap_or_default();
-    }
-
-    /// Returns why a process gets a slot on `node`, with the figures of that node.
-    pub(super) fn reason(&self, node: NodeId) -> String {
-        let clause = Reason::HasSlot.to_string();
-        let Some(Offer { load, link }) = self.offers.iter().find(|offer| offer.load.node == node)
-        else {
-            return clause;
-        };
-        let figures = format!(
-            "load {:.1} on {} cores, speed {:.2}, {} MiB free, RTT {:.2} ms",
-            load.runnable,
-            load.cores,
-            load.speed,
-            load.memory_free >> 20,
-            link.round_trip * 1e3
-        );
-        node::api::reason::join(&clause, &figures)
+            .filter(|offer| offer.load.node != HOME);
+        let round_trips =
+            hosts.filter_map(|offer| Duration::try_from_secs_f64(offer.link.round_trip).ok());
+        self.idle.round_trip = round_trips.min().unwrap_or_default();
     }
 
     /// Notes why process `pid` is at home although it has got a slot on a host.
@@ -169,8 +164,9 @@ impl Placer {
         );
     }
 
-    pub(crate) fn idle_time(&self) -> &IdleTime {
-        &self.idle
+    /// Why hosts have been idle, if the job has slots.
+    pub(crate) fn idle_time(&self) -> Option<&IdleTime> {
+        self.gives_slots.then_some(&self.idle)
     }
 
     /// Starts the job's runtime on `node`, and sends it the code of `executable`: its next run probably has other data.
@@ -191,33 +187,42 @@ impl Placer {
 
     pub(crate) fn prepared(&mut self, node: u32, executable: Executable) {
         match self.hosts.ready(node) {
-            Ok(_) => self.report(|slots, _| slots.prepared(NodeId(node.into()), executable)),
-            Err(_) => self.report(|slots, now| slots.failed(NodeId(node.into()), now)),
+            Ok(_) => self.report(|slots, _| slots.prepared(node_id(node), executable)),
+            Err(_) => self.report(|slots, now| slots.failed(node_id(node), now)),
         }
     }
 
     pub(crate) fn forked(&mut self, pid: i32, parent: i32) {
         self.report(|slots, _| slots.forked(pid, parent));
-        self.watch(pid, 0.0);
+        self.watch(pid, |_| 0.0);
     }
 
-    /// Process `pid` is stopped at its execve.
-    pub(super) fn executed(&mut self, pid: i32) {
-        let (executable, arguments) = ask_daemon::program(pid);
-        let program = Program::new(executable.as_os_str().as_encoded_bytes(), &arguments);
-        self.report(|slots, _| slots.executed(pid, program));
-        self.watch(pid, self.cpu_seconds(pid));
-    }
-
-    /// Process `pid` is about to end, and has used this.
-    pub(crate) fn ends(&mut self, pid: i32, usage: Usage, is_at_home: bool) {
-        if let Some(Usage { children, .. }) = self.slots.usage(pid) {
-            let usage = Usage { children, ..usage };
-            if is_at_home && self.slots.needs_details(pid, &usage) {
-                self.note_files(pid);
-            }
-            self.report(|slots, now| slots.sampled(pid, usage, || false, now));
+    /// Process `pid` is stopped at its execve. Returns where its program starts, unless it needs a slot.
+    pub(super) fn executed(&mut self, pid: i32, birth: &Birth) -> Option<Decision> {
+        let program = self.samples_all.then(|| program(pid)).unwrap_or_default();
+        let decision = self.report(|slots, now| slots.executed(pid, program, birth, now));
+        self.watch(pid, |sampler| sampler.cpu_seconds(pid));
+        // A program that earlier jobs have run may leave before one of its processes has shown its files.
+        if decision.is_none() && !self.files.contains_key(&program.executable()) {
+            self.note_files(pid);
         }
+        decision
+    }
+
+    /// Process `pid` had to come home. It may go back to the job's node `from` then on; `None`: it never may.
+    pub(super) fn displace(&mut self, pid: i32, from: Option<Instant>) {
+        let from = from.map(|at| at.saturating_duration_since(self.began));
+        self.report(|slots, _| slots.displace(pid, from));
+        let cpu_before = self.watched.get(&pid).map_or(0.0, |it| it.cpu_before);
+        self.watch(pid, |_| cpu_before);
+    }
+
+    /// Process `pid` is about to end, has used this, and has mapped so many bytes of `files`.
+    pub(crate) fn ends(&mut self, pid: i32, usage: Usage, files: u64, is_at_home: bool) {
+        if is_at_home && self.slots.needs_details(pid, &usage) {
+            self.note_files(pid);
+        }
+        self.report(|slots, now| slots.ends(pid, usage, files, now));
         self.ended(pid);
     }
 
@@ -227,7 +232,7 @@ impl Placer {
     }
 
     /// Returns how the program of process `pid` starts, if that is decided.
-    pub(super) fn take_start(&mut self, pid: i32, jobs: Option<&Parallelism>) -> Option<Start> {
+    pub(super) fn take_start(&mut self, pid: i32, jobs: Option<&Parallelism>) -> Option<Decision> {
         self.steps = self.take_steps(jobs);
         let own = |step: &mut Step| matches!(step, Step::Start(of, _) if *of == pid);
         match self.steps.extract_if(.., own).next()? {
@@ -245,21 +250,38 @@ impl Placer {
         std::mem::take(&mut self.steps)
     }
 
-    fn watch(&mut self, pid: i32, cpu_before: f64) {
+    /// Begins to sample process `pid`, if that is of any use. Its program has begun after `cpu_before` seconds.
+    fn watch(&mut self, pid: i32, cpu_before: impl FnOnce(&Sampler) -> f64) {
         self.unwatch(pid);
-        let since = Instant::now();
-        let due = since + INTERVAL_MIN;
-        self.watched.insert(
-            pid,
-            Watched {
-                since,
-                cpu_before,
-                due,
-                bequeathed: (0, since),
-                stays: None,
-            },
-        );
-        self.due.insert((due, pid));
+        if self.samples_all || self.slots.returns_from(pid).is_some() {
+            let since = Instant::now();
+            let due = self.next_sample(pid, since, since);
+            let cpu_before = cpu_before(self);
+            self.watched.insert(
+                pid,
+                Watched {
+                    since,
+                    cpu_before,
+                    due,
+                    bequeathed: (0, since),
+                    stays: None,
+                },
+            );
+            self.due.insert((due, pid));
+        }
+    }
+
+    /// Returns when to sample process `pid` again, which has been watched `since` then.
+    fn next_sample(&self, pid: i32, since: Instant, now: Instant) -> Instant {
+        let returns = self.slots.returns_from(pid).map(|from| self.began + from);
+        let least = match self.gives_slots || returns.is_some() {
+            true => INTERVAL_MIN,
+            false => PLAIN_INTERVAL_MIN,
+        };
+        let usual = now + ((now - since) / 3).clamp(least, INTERVAL_MAX);
+        returns
+            .filter(|at| *at > now)
+            .map_or(usual, |at| at.min(usual))
     }
 
     fn unwatch(&mut self, pid: i32) {
@@ -278,9 +300,13 @@ impl Placer {
         let (now, mut pids) = (Instant::now(), Vec::new());
         while let Some(&(due, pid)) = self.due.first().filter(|(due, _)| *due <= now) {
             self.due.remove(&(due, pid));
-            if let Some(watched) = self.watched.get_mut(&pid) {
-                watched.due = now + ((now - watched.since) / 3).clamp(INTERVAL_MIN, INTERVAL_MAX);
-                self.due.insert((watched.due, pid));
+            if let Some(due) = self
+                .watched
+                .get(&pid)
+                .map(|it| self.next_sample(pid, it.since, now))
+            {
+                self.watched.entry(pid).and_modify(|it| it.due = due);
+                self.due.insert((due, pid));
             }
             (self.sampled, self.has_changed) = (now, true);
             pids.push(pid);
@@ -306,10 +332,16 @@ impl Placer {
         let Some(mut usage) = self.usage(pid) else {
             return;
         };
-        if self.slots.needs_details(pid, &usage) {
+        if self.samples_all && self.slots.needs_details(pid, &usage) {
             usage.traffic = io_calls::at_home(pid);
             usage.inherited = self.measure_inherited(pid, None).unwrap_or(0);
-            self.note_files(pid);
+            if self
+                .slots
+                .usage(pid)
+                .is_some_and(|last| last.cpu < LONG_SECONDS)
+            {
+                self.note_files(pid);
+            }
         }
         let has_run = self
             .slots
@@ -328,8 +360,14 @@ impl Placer {
         });
     }
 
-    /// Samples a guest, if its host has been asked about it since the last time. The node daemon causes that.
-    pub(super) fn sample_guest(&mut self, deputy: &Deputy) {
+    /// Samples a guest, if its host has answered since the last time. `guests` returns all of that host.
+    pub(super) fn sample_guest(&mut self, deputy: &Deputy, guests: impl FnOnce() -> Vec<i32>) {
+        let host = &deputy.host;
+        if self.samples_all && host.bodies.are_older(GUESTS_AGE_MAX) {
+            let mut pids = guests();
+            pids.sort_unstable();
+            host.bodies.ask(&host.inspector, pids);
+        }
         if let Some(body) = deputy.host.bodies.take_new(deputy.pid)
             && let Some(mut usage) = self.usage(deputy.pid)
         {
@@ -346,7 +384,7 @@ impl Placer {
 
     /// Returns how much memory a forked worker on this machine has in common with its siblings.
     fn measure_inherited(&mut self, pid: i32, deputy: Option<&Deputy>) -> Option<u64> {
-        if !self.slots.is_unplaced_fork(pid) {
+        if !self.slots.is_fork(pid) {
             return None;
         }
         let (bytes, until) = &mut self.watched.get_mut(&self.slots.parent(pid)?)?.bequeathed;
@@ -368,4 +406,16 @@ impl Placer {
                 .map(|executable| (executable, MappedPaths::of(pid))),
         );
     }
+}
+
+/// The program that process `pid` has executed.
+fn program(pid: i32) -> Program {
+    let executable = std::fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
+    let words = sys::proc_text::bytes(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let words = words.strip_suffix(&[0]).unwrap_or(&words);
+    let arguments = words.split(|byte| *byte == 0).skip(1).take(ARGUMENTS_MAX);
+    Program::new(
+        executable.as_os_str().as_encoded_bytes(),
+        &Vec::from_iter(arguments),
+    )
 }

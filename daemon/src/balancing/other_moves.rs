@@ -1,24 +1,23 @@
-//! Events for the moves that the balancer has not ordered: those of a pool under `-j`, of `migrate`, and home for a system call.
+//! Events for the moves that were neither granted nor ordered here: those of `migrate`, home for a system call, and back.
 
 use std::collections::HashMap;
 
 use cluster::load::NodeId;
 
-use super::balancer::owner;
-use super::process_samples::Looked;
+use super::processes::{Looked, owner};
 use crate::Daemon;
 
 /// Finds those moves by comparing samples.
 #[derive(Default)]
-pub(super) struct MovesOfJobs {
+pub(crate) struct OtherMoves {
     /// The node of each process at its last sample, and the number of its moves then.
     last: HashMap<i32, (NodeId, u32)>,
-    /// Where the balancer has sent processes. Those moves have events of their own.
+    /// Where processes go by a grant or an eviction. Those moves have events of their own.
     ordered: HashMap<i32, NodeId>,
 }
 
-impl MovesOfJobs {
-    /// The balancer sends process `pid` to a node; `None`: that has failed.
+impl OtherMoves {
+    /// Process `pid` goes to a node in that way; `None`: that has failed.
     pub(super) fn set_ordered(&mut self, pid: i32, to: Option<NodeId>) {
         match to {
             Some(to) => self.ordered.insert(pid, to),

@@ -1,0 +1,75 @@
+//! How much of the nodes a job uses, and whether it needs more.
+
+use super::Slots;
+use super::process::Process;
+use crate::nodes::Counts;
+use crate::tuning::LOGIN_SECONDS;
+
+/// How a job uses the nodes.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Occupancy {
+    /// The cores of all hosts.
+    pub host_cores: f64,
+    /// Those that nobody uses.
+    pub idle_cores: f64,
+    /// Those that others use.
+    pub cores_of_others: f64,
+    /// Whether several of its processes compute.
+    pub is_parallel: bool,
+    /// Whether its processes at home wait for a core.
+    pub is_home_full: bool,
+    /// Whether any of its processes needs a core.
+    pub computes: bool,
+}
+
+impl Slots {
+    /// Returns the cores that the job holds on each node.
+    pub fn held(&self) -> Counts {
+        self.count_slots(Process::holds_slot)
+    }
+
+    /// Returns how the job uses the nodes at this moment.
+    pub fn occupancy(&self) -> Occupancy {
+        let (home, nodes) = (self.nodes.home, &self.nodes);
+        let taken = self.count_slots(Process::holds_slot);
+        let (host_cores, used) = nodes.host_cores(&taken);
+        let at_home = self
+            .count(|process| process.active.is_some() && process.living_children == 0)
+            .on(home);
+        Occupancy {
+            host_cores,
+            idle_cores: host_cores - used,
+            cores_of_others: used - nodes.taken_host_cores(&taken),
+            is_parallel: self.processes.values().filter(|of| of.holds_slot()).count() > 1,
+            is_home_full: at_home > nodes.cores(home) && nodes.home_load() >= nodes.cores(home),
+            computes: self.processes.values().any(Process::holds_slot)
+                || at_home > 0.0 && nodes.home_load() > 0.0,
+        }
+    }
+
+    /// Whether the job is worth logging in to hosts: it has computed for a while, and that fills the cores of home, or could not
+    /// double its memory there.
+    pub fn needs_hosts(&self) -> bool {
+        let home = self.nodes.home;
+        let computing = self
+            .processes
+            .values()
+            .filter(|process| process.node == home && process.holds_slot() && process.computes());
+        let Some(largest) = computing.clone().map(|process| process.usage.memory).max() else {
+            return false;
+        };
+        // What has paid on a host before need not show that again.
+        let cpu_of = |it: &Process| {
+            self.proved(it)
+                .map_or(0.0, |usage| usage.cpu)
+                .max(it.usage.cpu)
+        };
+        let cpu: f64 = computing.clone().map(cpu_of).sum();
+        if self.ended_cpu + cpu < LOGIN_SECONDS {
+            return false;
+        }
+        let threads: f64 = computing.map(Process::threads).sum();
+        threads + self.nodes.others(home) >= self.nodes.cores(home)
+            || self.nodes.spare_memory(home, 0.0) < largest as f64
+    }
+}

@@ -1,0 +1,425 @@
+//! Running processes. Each round compares where they are with where they should be, so no refusal and no lost event is final.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+use std::time::Duration;
+
+use super::kinds::Expected;
+use super::process::{Flight, Pool, Process, State};
+use super::{Pid, Slots, Step};
+use crate::choice::{self, Nature, Request, Running, Stage};
+use crate::explanation::{Decision, Figures, Why};
+use crate::grants::Claim;
+use crate::learned::Usage;
+use crate::load::NodeId;
+use crate::nodes::Counts;
+use crate::tuning::{
+    LONG_SECONDS, PAUSE_MIN, PLACING_FOR, ROUND, SLOWEST_HOST, STARTED_SECONDS, WORKS_SECONDS,
+};
+
+/// A running process that is to move.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Move {
+    /// The process.
+    pub pid: Pid,
+    /// Its next node, and the reason.
+    pub decision: Decision,
+    /// What the node daemon has to grant; `None`: the user's options ask for the move.
+    pub claim: Option<Claim>,
+}
+
+/// What has come of a [`Move`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    /// The process is on its next node.
+    Arrived,
+    /// It could not move. The pause before the next attempt grows.
+    Refused,
+    /// It could not for a reason that passes by itself, such as a stop.
+    Hindered,
+    /// The move was not tried.
+    Withdrawn,
+}
+
+/// Workers that are planned together: those of one pool on one node that have their slots, or those that have none.
+type Crew = (Pool, NodeId, bool);
+
+impl Process {
+    fn crew(&self) -> Option<Crew> {
+        let is_free = self.flight.is_none() && !matches!(self.state, State::Waiting | State::Probe);
+        is_free.then_some((self.pool(), self.node, self.state == State::Placed))
+    }
+}
+
+impl Slots {
+    /// Plans the crews of the urgent processes, or all if a round is due.
+    pub(super) fn round(&mut self, now: Duration, steps: &mut Vec<Step>) {
+        let is_due = now >= self.next_round;
+        let urgent = take(&mut self.urgent);
+        if is_due {
+            self.next_round = now + ROUND;
+        } else if urgent.is_empty() {
+            return;
+        }
+        let home = self.nodes.home;
+        let may_gain = |it: &Process| it.holds_slot() || it.active.is_some() && it.node != home;
+        let all = self.processes.iter();
+        let meant = all.filter(|(pid, it)| is_due && may_gain(it) || urgent.contains(pid));
+        let mut crews =
+            BTreeMap::from_iter(meant.filter_map(|(_, it)| Some((it.crew()?, Vec::new()))));
+        for (pid, process) in &self.processes {
+            if let Some(members) = process.crew().and_then(|crew| crews.get_mut(&crew)) {
+                members.push(*pid);
+            }
+        }
+        let mut taken = None;
+        for (crew, members) in crews {
+            let plan = self.plan(
+                crew,
+                &members,
+                taken.get_or_insert_with(|| self.held()),
+                now,
+            );
+            if self.carry_out(crew, plan, now, steps) {
+                taken = None;
+            }
+        }
+    }
+
+    /// Returns the decision that a round would make for process `pid` now.
+    pub fn explain(&self, pid: Pid, now: Duration) -> Option<Decision> {
+        let process = self.processes.get(&pid)?;
+        let Some(crew) = process.crew() else {
+            let why = match process.state {
+                State::Waiting => Why::Waits,
+                State::Probe => Why::Unknown,
+                _ => Why::InTransit,
+            };
+            return Some(Decision {
+                node: process.place(),
+                why,
+                figures: Figures::default(),
+            });
+        };
+        let members = self
+            .processes
+            .iter()
+            .filter(|(_, it)| it.crew() == Some(crew));
+        let plan = self.plan(
+            crew,
+            &Vec::from_iter(members.map(|(pid, _)| *pid)),
+            &self.held(),
+            now,
+        );
+        plan.into_iter()
+            .find_map(|(of, decision)| (of == pid).then_some(decision))
+    }
+
+    /// Returns the node on which process `pid` finishes soonest, whatever keeps it from going there by itself.
+    pub fn best(&self, pid: Pid, now: Duration) -> Option<NodeId> {
+        let process = self.processes.get(&pid)?;
+        let (usage, typical) = (self.outlook(process), self.kinds.typical(process.program));
+        let cpu = usage.cpu.max(LONG_SECONDS);
+        let mut taken = self.held();
+        taken.add(process.node, -self.cores(pid));
+        let request = Request {
+            stage: Stage::Ordered(Why::Sooner),
+            nature: Nature::Computes,
+            executable: None,
+            usage: Usage {
+                cpu,
+                traffic: usage.rate().times(cpu),
+                memory: typical.map_or(0, |run| run.usage.memory).max(usage.memory),
+                ..usage
+            },
+            threads: process.threads(),
+            here: process.place(),
+            barred: &process.unfit,
+            taken: &taken,
+            pool: &Counts::default(),
+        };
+        Some(choice::choose(&request, &self.nodes, now).node)
+    }
+
+    fn outlook(&self, process: &Process) -> Usage {
+        process.outlook(
+            self.kinds.typical(process.program),
+            self.nodes.route(process.node),
+        )
+    }
+
+    /// Judges a process that is expected to use this.
+    fn nature(&self, process: &Process, outlook: &Usage) -> Nature {
+        let is_helper = || {
+            matches!(
+                self.expect(process.program),
+                Expected::Helper | Expected::MakesCalls(_)
+            )
+        };
+        match () {
+            () if process.drives() => Nature::Driver,
+            () if !process.is_awake() => Nature::Asleep,
+            // One that mostly makes calls may be better off at home.
+            () if process.node != self.nodes.home => Nature::Computes,
+            () if !outlook.computes() => Nature::Helper,
+            () if process.state == State::Unplaced && process.has_executed && is_helper() => {
+                Nature::Helper
+            }
+            () => Nature::Computes,
+        }
+    }
+
+    /// Chooses a node for each of the `members` of a crew. Each counts on its next node before the next one is considered.
+    fn plan(
+        &self,
+        crew: Crew,
+        members: &[Pid],
+        taken: &Counts,
+        now: Duration,
+    ) -> Vec<(Pid, Decision)> {
+        let (pool, here, has_slot) = crew;
+        let processes = || members.iter().map(|pid| (*pid, &self.processes[pid]));
+        // Workers that have not begun will do as the first one does.
+        let computing = processes()
+            .map(|(_, it)| it)
+            .filter(|it| !has_slot && it.computes());
+        let first = computing.max_by(|a, b| a.work.total_cmp(&b.work));
+        let model = |it| {
+            first
+                .filter(|_| !Process::drives(it) && !it.usage.may_compute())
+                .unwrap_or(it)
+        };
+        // A worker with a slot does not count those that sleep: they may be waiting for it.
+        let counts = |it: &Process| match it.state {
+            State::Placed => !has_slot || it.holds_slot(),
+            State::Unplaced => {
+                it.holds_slot() || it.node == here && !it.drives() && first.is_some()
+            }
+            _ => false,
+        };
+        let mut workers = self.count(|it| it.pool() == pool && counts(it));
+        let (mut taken, mut nodes) = (taken.clone(), Cow::Borrowed(&self.nodes));
+        let is_job_placing = self.last_placement.is_some_and(|at| now < at + PLACING_FOR);
+        let mut plan = Vec::new();
+        for (pid, process) in processes() {
+            let (usage, threads) = (self.outlook(model(process)), process.threads());
+            let (slots, count) = (self.cores(pid), f64::from(counts(process)));
+            taken.add(here, -slots);
+            workers.add(here, -count);
+            let running = Running {
+                obstacle: process.obstacle,
+                has_slot,
+                has_just_come: process.came.is_some_and(|came| now < came + PAUSE_MIN),
+                backs_off: now < process.backoff.until,
+                is_displaced: process.is_displaced
+                    && (process.moves > 0 || process.work >= WORKS_SECONDS),
+                is_job_placing,
+                is_measured: here != nodes.home || process.last_stay.is_some(),
+                growth: process.growth(),
+            };
+            let request = Request {
+                stage: Stage::Running(running),
+                nature: self.nature(model(process), &usage),
+                executable: Some(process.program.executable()),
+                usage,
+                threads,
+                here,
+                barred: &[&process.unfit[..], &process.shunned].concat(),
+                taken: &taken,
+                pool: &workers,
+            };
+            let decision = choice::choose(&request, &nodes, now);
+            if decision.node == here {
+                taken.add(here, slots);
+                workers.add(here, count);
+            } else {
+                let memory = request
+                    .memory_on(decision.node)
+                    .try_into()
+                    .unwrap_or(i64::MAX);
+                nodes.to_mut().reserve(decision.node, memory);
+                taken.add(decision.node, threads);
+                workers.add(decision.node, 1.0);
+            }
+            plan.push((pid, decision));
+        }
+        let is_optional = |it: &Decision| it.node != here && it.why != Why::JobNode;
+        let has_shown = processes().map(|(_, it)| it.work).sum::<f64>() >= STARTED_SECONDS
+            || processes().any(|(_, it)| self.proved(it).is_some());
+        // A guest that only waits for home uses no CPU time.
+        let has_shown = has_shown || plan.iter().any(|(_, it)| it.why == Why::Forwarding);
+        if !has_shown
+            || !choice::pay(
+                plan.iter()
+                    .filter(|(_, it)| is_optional(it))
+                    .map(|(_, it)| &it.figures),
+            )
+        {
+            for (_, decision) in plan.iter_mut().filter(|(_, it)| is_optional(it)) {
+                (decision.node, decision.why) = (here, Why::Short);
+            }
+        }
+        plan
+    }
+
+    /// Begins the moves of a `plan` whose hosts are ready, and gives slots to the workers that stay. Returns whether that has changed anything.
+    fn carry_out(
+        &mut self,
+        crew: Crew,
+        plan: Vec<(Pid, Decision)>,
+        now: Duration,
+        steps: &mut Vec<Step>,
+    ) -> bool {
+        let ((_, program), here, has_slot) = crew;
+        let executable = program.executable();
+        let (mut going, staying): (Vec<_>, Vec<_>) =
+            plan.into_iter().partition(|(_, it)| it.node != here);
+        let hosts = going.iter().filter(|(_, it)| it.why != Why::JobNode);
+        let mut unready = BTreeSet::from_iter(hosts.map(|(_, it)| it.node));
+        unready.retain(|node| !self.prepare(*node, executable, now, steps));
+        let is_slow = |node: &NodeId| {
+            (self.nodes.sending_since(*node, executable))
+                .is_some_and(|since| now >= since + SLOWEST_HOST)
+        };
+        if !unready.iter().all(is_slow) {
+            return false;
+        }
+        going.retain(|(_, it)| !unready.contains(&it.node));
+
+        let is_spared = here == self.nodes.home && self.nodes.options.spares_home;
+        let is_final = |why| {
+            !matches!(
+                why,
+                Why::Short | Why::Unknown | Why::Drives | Why::Helper | Why::Asleep
+            )
+        };
+        let mut settling = Vec::from_iter(
+            staying
+                .iter()
+                .filter(|(_, it)| !has_slot && is_final(it.why)),
+        );
+        // Workers that crowd their node are planned anew as a whole, with the next host that comes.
+        if going.is_empty()
+            && !settling.is_empty()
+            && (is_spared || self.held().on(here) > self.nodes.cores(here))
+        {
+            settling.clear();
+        }
+        for (pid, _) in &settling {
+            self.give_slot(*pid, here, 0, now);
+        }
+        let has_changed = !going.is_empty() || !settling.is_empty();
+        let mut reached = BTreeSet::new();
+        let moves = going
+            .into_iter()
+            .map(|(pid, decision)| self.depart(pid, decision, reached.insert(decision.node), now));
+        let moves = Vec::from_iter(moves);
+        steps.extend((!moves.is_empty()).then_some(Step::Move(moves)));
+        has_changed
+    }
+
+    /// Counts process `pid` on its next node. If it `is_first` of its crew there, it brings the memory that they have in common.
+    fn depart(&mut self, pid: Pid, decision: Decision, is_first: bool, now: Duration) -> Move {
+        let (home, process) = (self.nodes.home, &self.processes[&pid]);
+        let (from, former_state, usage) = (process.node, process.state, process.usage);
+        let is_home_free = self.held().on(home) + self.nodes.others(home) < self.nodes.cores(home);
+        let is_free = former_state != State::Placed
+            || decision.why == Why::SparesHome
+            || process.moves <= 1
+                && (from == home || decision.why == Why::Forwarding && is_home_free);
+        let claim = Claim {
+            from: Some(from),
+            to: decision.node,
+            cores: process.threads(),
+            memory: usage
+                .memory
+                .saturating_sub(if is_first { 0 } else { usage.inherited }),
+            charge: if is_free {
+                0.0
+            } else {
+                decision.figures.moving
+            },
+        };
+        if decision.why != Why::JobNode {
+            self.give_slot(pid, claim.to, claim.memory, now);
+        }
+        if let Some(process) = self.processes.get_mut(&pid) {
+            (process.node, process.flight) = (
+                claim.to,
+                Some(Flight {
+                    from,
+                    former_state,
+                    why: decision.why,
+                }),
+            );
+        }
+        Move {
+            pid,
+            decision,
+            claim: (decision.why != Why::JobNode).then_some(claim),
+        }
+    }
+
+    /// Whether the move of process `pid` is still wanted. A parent that has forked its workers meanwhile would leave them behind.
+    pub fn is_move_wanted(&self, pid: Pid) -> bool {
+        let process = self.processes.get(&pid);
+        process.is_some_and(|it| {
+            it.flight
+                .is_some_and(|flight| flight.why == Why::JobNode || !it.drives())
+        })
+    }
+
+    /// Takes in what has come of the move of process `pid`.
+    pub fn end_move(&mut self, pid: Pid, outcome: Outcome, now: Duration) {
+        let Some(process) = self.processes.get_mut(&pid) else {
+            return;
+        };
+        let Some(flight) = process.flight.take() else {
+            return;
+        };
+        match outcome {
+            Outcome::Arrived => return process.arrive(process.node, now),
+            Outcome::Refused => process.backoff.count_attempt(now),
+            Outcome::Hindered => process.backoff.until = now + PAUSE_MIN,
+            Outcome::Withdrawn => {}
+        }
+        self.nodes
+            .reserve(process.node, -take(&mut process.reserved));
+        (process.node, process.state) = (flight.from, flight.former_state);
+    }
+
+    /// The workers of `moves` share memory, which `isolated` nodes cannot share with others. If the pool would have a part on such
+    /// a node, it shuns the nodes that it can best do without from now on. Returns whether the moves are withdrawn for that.
+    pub fn keep_together(
+        &mut self,
+        moves: &[Move],
+        isolated: &BTreeSet<NodeId>,
+        now: Duration,
+    ) -> bool {
+        let workers = Vec::from_iter(
+            moves
+                .first()
+                .into_iter()
+                .flat_map(|first| self.workers(first.pid)),
+        );
+        let plan = Vec::from_iter(workers.iter().map(|pid| self.processes[pid].node));
+        let kept = choice::keep_together(&plan, isolated, self.nodes.home);
+        if plan.iter().all(|node| kept.contains(node)) {
+            return false;
+        }
+        let is_alone = kept.iter().any(|node| isolated.contains(node));
+        let is_shunned =
+            |node: &NodeId| !kept.contains(node) && (is_alone || isolated.contains(node));
+        let shunned = Vec::from_iter(self.nodes.ids().filter(is_shunned));
+        for pid in workers {
+            self.end_move(pid, Outcome::Withdrawn, now);
+            if let Some(process) = self.processes.get_mut(&pid) {
+                process.shunned.extend(&shunned);
+                process.state = State::Unplaced;
+            }
+            self.urgent.insert(pid);
+        }
+        true
+    }
+}

@@ -1,0 +1,285 @@
+//! Jobs over time: moves that are refused, processes that return, and what the next job knows.
+
+use super::*;
+use crate::random::{Random, below};
+use crate::tuning::{PAUSE_MAX, PAUSE_MIN};
+
+const HOST: NodeId = NodeId(1);
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A job whose processes compute all the time.
+struct World {
+    job: Job,
+    offers: Vec<Offer>,
+    now: Duration,
+    /// The round trips of each process in a second of CPU time, which show only on a host.
+    calls: f64,
+}
+
+impl World {
+    fn new(offers: Vec<Offer>, spares_home: bool) -> World {
+        World {
+            job: Job::new(&offers, spares_home),
+            offers,
+            now: NOW,
+            calls: 0.0,
+        }
+    }
+
+    fn fork(&mut self, pids: std::ops::Range<Pid>) {
+        pids.for_each(|pid| self.job.0.forked(pid, DRIVER));
+    }
+
+    /// Lets a second pass. Returns the moves that were tried, each with the `outcome` for its process.
+    fn tick(&mut self, mut outcome: impl FnMut(Pid) -> Outcome) -> Vec<(Pid, NodeId)> {
+        self.now += SECOND;
+        let (slots, now) = (&mut self.job.0, self.now);
+        for pid in Vec::from_iter(slots.processes.keys().copied().filter(|pid| *pid != DRIVER)) {
+            let mut usage = slots.usage(pid).unwrap();
+            usage.cpu += 1.0;
+            usage.traffic.round_trips += if slots.node(pid) == Some(HOME) {
+                0.0
+            } else {
+                self.calls
+            };
+            slots.sampled(pid, usage, || true, now);
+        }
+        slots.offer(&self.offers, Terms::default(), 0.0);
+        let mut tried = Vec::new();
+        for done in self.job.steps_at(now) {
+            let Done::Move(moves) = done else { continue };
+            for (pid, node) in moves {
+                if node == HOME {
+                    let traffic = Traffic::of_round_trips(self.calls);
+                    self.job.0.left_host(
+                        pid,
+                        Usage {
+                            traffic,
+                            ..computed(1.0)
+                        },
+                    );
+                }
+                self.job.0.end_move(pid, outcome(pid), now);
+                tried.push((pid, node));
+            }
+        }
+        tried
+    }
+
+    /// Returns the seconds, of so many, in which a move is tried.
+    fn attempts(&mut self, seconds: u32, outcome: Outcome) -> Vec<u32> {
+        (0..seconds)
+            .filter(|_| !self.tick(|_| outcome).is_empty())
+            .collect()
+    }
+}
+
+#[test]
+fn once_obstacles_end_no_worker_stays_on_a_crowded_node_beside_an_idle_core() {
+    for seed in 0..60 {
+        let random = &mut Random::new(seed);
+        let mut offers = offers(2 + below(random, 4) as u64, Link::new(1.0, 1000.0));
+        for offer in &mut offers {
+            offer.load.cores = 1 + below(random, 6) as u16;
+        }
+        let (spares_home, workers) = (random.chance(0.3), 2..3 + below(random, 20) as Pid);
+        let mut world = World::new(offers.clone(), spares_home);
+        world.fork(workers.clone());
+        for _ in 0..below(random, 40) {
+            let (pid, node) = (
+                2 + below(random, workers.len()) as Pid,
+                NodeId(below(random, offers.len()) as u64),
+            );
+            match below(random, 5) {
+                0 => world.job.0.restrain(pid, Some(Why::Stopped), Vec::new()),
+                1 => world.job.0.restrain(pid, None, vec![node]),
+                2 => world.job.0.settle(pid, node, world.now),
+                3 => world.job.0.failed(node, world.now),
+                _ => world.offers.truncate(1 + node.0 as usize),
+            }
+            let outcomes = [
+                Outcome::Arrived,
+                Outcome::Refused,
+                Outcome::Hindered,
+                Outcome::Withdrawn,
+            ];
+            world.tick(|_| outcomes[below(random, outcomes.len())]);
+            world.offers.clone_from(&offers);
+        }
+        workers.for_each(|pid| world.job.0.restrain(pid, None, Vec::new()));
+        world.now += PAUSE_MAX;
+        world.attempts(20, Outcome::Arrived);
+        world.now += PAUSE_MAX;
+        assert_eq!(
+            world.attempts(5, Outcome::Arrived),
+            [],
+            "seed {seed} does not settle"
+        );
+
+        let held = world.job.0.held();
+        let spare = |offer: &Offer| f64::from(offer.load.cores) - held.on(offer.load.node);
+        let usable = || offers.iter().skip(spares_home.into());
+        assert!(
+            !spares_home || held.on(HOME) == 0.0,
+            "seed {seed}: {held:?}"
+        );
+        // Home keeps the cores that serving takes.
+        assert!(
+            usable().all(|it| spare(it) >= 0.0) || offers[1..].iter().all(|it| spare(it) <= 0.0),
+            "seed {seed}: {held:?} on {offers:?}"
+        );
+    }
+}
+
+#[test]
+fn a_refused_move_is_tried_less_and_less_often_but_a_stop_is_forgotten() {
+    let attempts = |outcome| {
+        let mut world = World::new(offers(2, Link::LOOPBACK), true);
+        world.fork(2..3);
+        world.attempts(45, outcome)
+    };
+    assert_eq!(attempts(Outcome::Refused), [1, 2, 5, 14, 41]);
+    assert_eq!(attempts(Outcome::Hindered), Vec::from_iter(1..45));
+    assert_eq!(attempts(Outcome::Arrived), [1]);
+}
+
+#[test]
+fn a_parent_that_forks_its_workers_before_it_has_left_stays() {
+    let mut job = Job::new(&offers(2, Link::LOOPBACK), true);
+    job.spawn([2], "pylint").steps();
+    assert_eq!(
+        job.compute(2, 1.0).compute(2, 1.1).steps_at(NOW),
+        [Done::Prepare(HOST)]
+    );
+    assert_eq!(job.compute(2, 1.2).steps(), [Done::Move(vec![(2, HOST)])]);
+    assert!(job.0.is_move_wanted(2));
+    (3..5).for_each(|pid| job.0.forked(pid, 2));
+    assert!(!job.0.is_move_wanted(2));
+    assert_eq!(
+        job.compute(3, 1.0).steps(),
+        [Done::Move(vec![(3, HOST), (4, HOST)])]
+    );
+}
+
+#[test]
+fn one_slow_host_does_not_keep_a_pool_from_the_others() {
+    let mut job = Job::on(3);
+    (2..5).for_each(|pid| job.0.forked(pid, DRIVER));
+    let mut steps_at = |cpu, now| job.compute(2, cpu).0.steps(|_| false, now).len();
+    assert_eq!([steps_at(1.0, NOW), steps_at(1.1, NOW + NOW / 2)], [1, 1]);
+    job.0.prepared(NodeId(2), program("make").executable());
+    assert_eq!(job.compute(2, 1.2).steps_at(NOW + NOW / 2), []);
+    assert_eq!(
+        job.compute(2, 1.3).steps_at(2 * NOW),
+        [Done::Move(vec![(3, NodeId(2))])]
+    );
+}
+
+#[test]
+fn a_pool_that_shares_memory_avoids_an_isolated_host_or_has_it_alone() {
+    let spread = |cores| {
+        let mut offers = offers(3, Link::LOOPBACK);
+        offers[2].load.cores = cores;
+        let mut job = Job::new(&offers, false);
+        (2..6).for_each(|pid| job.0.forked(pid, DRIVER));
+        for second in 1..9 {
+            let now = second * SECOND;
+            for step in job.compute(2, second.into()).0.steps(|_| false, now) {
+                match step {
+                    Step::Prepare(node, executable) => job.0.prepared(node, executable),
+                    Step::Move(moves) => _ = job.0.keep_together(&moves, &[NodeId(2)].into(), now),
+                    Step::Start(..) => unreachable!(),
+                }
+            }
+        }
+        job.spread()
+    };
+    assert_eq!([spread(1), spread(8)], [[2, 2, 0], [0, 0, 4]]);
+}
+
+#[test]
+fn a_process_that_had_to_come_home_returns_to_the_jobs_node_and_its_children_follow() {
+    let options = Options {
+        node: Some(HOST),
+        returns: true,
+        is_locked: true,
+        ..Options::default()
+    };
+    let mut job = Job(Slots::new(HOME, options, None));
+    let start = job.0.executed(2, program("sh"), &Birth::default(), NOW);
+    assert_eq!(start.map(|it| it.node), Some(HOST));
+    job.0.settle(2, HOME, NOW);
+    assert_eq!(
+        job.compute(2, 1.0).steps_at(9 * NOW),
+        [],
+        "the user has moved it"
+    );
+    job.0.displace(2, Some(10 * NOW));
+    (3..5).for_each(|pid| job.0.forked(pid, 2));
+    assert_eq!(job.compute(2, 1.0).compute(3, 0.1).steps_at(9 * NOW), []);
+    let moves = job
+        .compute(2, 1.0)
+        .compute(3, 0.1)
+        .compute(4, 0.001)
+        .steps_at(10 * NOW);
+    assert_eq!(
+        moves,
+        [Done::Move(vec![(2, HOST)]), Done::Move(vec![(3, HOST)])]
+    );
+}
+
+/// Returns where the next job starts three runs of a program that has made so many `calls` in a second, on a far host.
+fn next_job_starts(calls: f64) -> Vec<Done> {
+    let far = || World {
+        calls,
+        ..World::new(offers(2, Link::new(10.0, 200.0)), false)
+    };
+    let mut world = far();
+    world.job.spawn(2..4, "ocaml").steps();
+    world.attempts(6, Outcome::Arrived);
+    [2, 3].into_iter().for_each(|pid| world.job.0.ended(pid));
+    let mut next = far();
+    next.job.0.remember(&world.job.0.take_lessons());
+    let mut steps = next.job.spawn(2..4, "ocaml").steps();
+    steps.extend(
+        next.attempts(3, Outcome::Arrived)
+            .into_iter()
+            .map(|_| Done::Move(Vec::new())),
+    );
+    steps
+}
+
+#[test]
+fn a_program_that_has_paid_leaves_at_its_birth_in_the_next_job() {
+    assert_eq!(
+        next_job_starts(1.0),
+        [
+            Done::Start(2, Start::Slot(HOME)),
+            Done::Start(3, Start::Slot(HOST))
+        ]
+    );
+}
+
+#[test]
+fn a_program_that_has_not_paid_stays_at_home_in_the_next_job() {
+    assert_eq!(
+        next_job_starts(3000.0),
+        [2, 3].map(|pid| Done::Start(pid, Start::Slot(HOME)))
+    );
+}
+
+#[test]
+fn workers_that_have_paid_leave_at_their_first_sample_in_the_next_job() {
+    let mut world = World::new(offers(2, Link::LOOPBACK), false);
+    world.fork(2..4);
+    world.attempts(6, Outcome::Arrived);
+    [2, 3].into_iter().for_each(|pid| world.job.0.ended(pid));
+    let mut next = Job::on(2);
+    next.0.remember(&world.job.0.take_lessons());
+    (2..4).for_each(|pid| next.0.forked(pid, DRIVER));
+    next.compute(2, 0.04).steps_at(NOW);
+    assert_eq!(
+        next.compute(2, 0.05).steps_at(NOW + PAUSE_MIN / 100),
+        [Done::Move(vec![(2, HOST)])]
+    );
+}
