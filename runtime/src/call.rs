@@ -1,6 +1,5 @@
 //! A guest's system call while it is served: what it is, what becomes of it, and how that is recorded.
 
-pub(crate) mod latency;
 pub(crate) mod responder;
 pub(crate) mod trace;
 

@@ -14,11 +14,11 @@ use syscalls::marshal::Marshalled;
 use syscalls::memory::GuestMemory;
 use zerocopy::IntoBytes;
 
-use crate::call::latency::Outcome;
 use crate::call::trace;
-use crate::forwarding::own_calls::CLONE;
 use crate::guest::Thread;
 use crate::guest_memory::BodyMemory;
+use crate::latency::Outcome;
+use crate::own_calls::CLONE;
 
 const CLONE_PIDFD: u64 = libc::CLONE_PIDFD as u64;
 /// Flags that the deputy's clone leaves out: its child gets no memory of the body's, no stack and

@@ -46,7 +46,7 @@ pub(crate) struct Coherence {
     /// Whether home keeps snapshots of the guests.
     has_snapshots: bool,
     files: Arc<LocalFiles>,
-    delegations: Arc<crate::files::delegations::Delegations>,
+    delegations: Arc<crate::delegations::Delegations>,
 }
 
 struct State {

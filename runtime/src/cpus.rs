@@ -11,7 +11,8 @@ use protocol::messages::cpus::{CpuNumbers, CpuQuestion, HostCpus, TOPOLOGY_FILES
 use serde_json::{Value, json};
 use sys::thread::lock;
 
-use crate::guest::{HostTid, Threads};
+use crate::host_tid::HostTid;
+use crate::threads::Threads;
 
 /// Most threads that are pinned before their bodies exist.
 const COMING_MAX: usize = 16 << 10;

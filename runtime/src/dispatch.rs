@@ -10,8 +10,6 @@
 //! A few calls stop their thread for the [tracer](crate::tracer) instead, and never get here: the clone family, memory
 //! policies, and reads of CPU time.
 
-pub(crate) mod workers;
-
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -20,16 +18,17 @@ use sys::errno::ERESTARTNOINTR;
 use sys::seccomp::{NOWHERE, Notification};
 use syscalls::{descriptors, row};
 
-use crate::call::latency::Outcome;
 use crate::call::responder::Responder;
 use crate::call::{Syscall, Verdict, trace};
 use crate::files::answers::Miss;
 use crate::forwarding::resumed::Resumed;
 use crate::forwarding::worker::Worker;
-use crate::guest::{HostTid, Task, Thread};
+use crate::guest::{Task, Thread};
+use crate::host_tid::HostTid;
+use crate::latency::Outcome;
 use crate::supervisor::Supervisor;
+use crate::workers::Serve;
 use crate::{files, handlers, pipes};
-use workers::Serve;
 
 /// Returns what makes a new worker of a listener.
 pub(crate) fn workers(supervisor: &Arc<Supervisor>) -> Box<dyn Fn() -> Serve + Send + Sync> {

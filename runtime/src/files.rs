@@ -1,20 +1,12 @@
-//! Files of guests on this host: delegations, mapped files and shared objects.
+//! Files of guests on this host: their delegations, and the content of mapped files.
 
 pub(crate) mod answers;
 mod cache_writer;
 pub(crate) mod contents;
-pub(crate) mod delegations;
 mod download;
 mod eviction;
 pub(crate) mod large;
-pub(crate) mod mapping;
-pub(crate) mod news;
 mod peers;
-pub(crate) mod process;
-pub(crate) mod shared_objects;
-pub(crate) mod threads;
-pub(crate) mod transfer;
-mod unmapped;
 
 use std::fs::File;
 use std::sync::{Arc, Mutex};
@@ -30,12 +22,13 @@ use vfs::Client;
 use vfs::call::{Call, Command};
 use vfs::client::{Answer, Caller, Isolation, Scope, SignalCount, TableId};
 
-use crate::forwarding::client::CallLane;
-use crate::forwarding::round_trip;
-use crate::guest::{Thread, Threads};
+use crate::delegations::{Delegations, news};
+use crate::guest::Thread;
+use crate::lanes::client::CallLane;
+use crate::round_trip;
+use crate::threads::Threads;
 use cache_writer::CacheWriter;
 use contents::Contents;
-use delegations::Delegations;
 use eviction::Evictor;
 use large::LargeFiles;
 use peers::Peers;
@@ -242,7 +235,7 @@ impl Files {
         }
     }
 
-    /// Logs the files that are no longer [mapped](unmapped), before a call of `thread`.
+    /// Logs the files that are no longer mapped, before a call of `thread`.
     pub(crate) fn report_unmapped(&self, thread: &Thread) {
         // Another thread may be about to map the file again.
         if !thread.process.is_alone() {
@@ -256,7 +249,7 @@ impl Files {
     }
 
     /// Has the deputies of all tables that lag make the calls that were answered here. Does not wait for them.
-    fn catch_up(&self) {
+    pub(crate) fn catch_up(&self) {
         let mut lagging: Vec<TableId> = self.delegations.with(Client::lagging);
         if lagging.is_empty() {
             return;

@@ -6,18 +6,12 @@
 //! | [`continuation`] | what decides each step of that loop. Pure |
 //! | [`resumed`] | calls that a move interrupts: their rest on the next node |
 //! | [`worker`] | one round trip |
-//! | [`client`], [`lanes`] | the connection of a thread |
 
-pub(crate) mod client;
 mod continuation;
-mod fences;
 mod forward;
-pub(crate) mod lanes;
 mod long_writes;
-pub(crate) mod own_calls;
 pub(crate) mod queries;
 pub(crate) mod resumed;
-pub(crate) mod round_trip;
 mod socket_timeout;
 pub(crate) mod terminal_signals;
 pub(crate) mod worker;

@@ -4,11 +4,12 @@
 
 mod cpu_time;
 pub(crate) mod current_call;
+pub(crate) mod files;
 mod filters;
-mod host_tid;
+mod mapping;
+pub(crate) mod phase;
 mod reports;
 mod tasks;
-mod threads;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -21,26 +22,25 @@ use sys::thread::Ranked;
 use vfs::client::TableId;
 
 use crate::clone::Birth;
-use crate::dispatch::workers::Pool;
-use crate::files::mapping::ThreadMapping;
-use crate::files::process::ProcessFiles;
-use crate::forwarding::client::CallLane;
 use crate::guest_memory::process::{Permissions, ProcessMemory};
 use crate::guest_memory::{BodyMemory, MemoryFiles};
+use crate::host_tid::HostTid;
+use crate::lanes::client::CallLane;
 use crate::lock_order::LINK;
-use crate::migration::phase::ProcessMigration;
 use crate::pipes::Shortcuts;
 use crate::pipes::calls::ThreadPipes;
 use crate::signals::{self, ProcessSignals};
+use crate::workers::Pool;
 pub(crate) use cpu_time::ProcessCpuTime;
 use current_call::CurrentCall;
 pub(crate) use current_call::TemporaryMask;
+use files::ProcessFiles;
 use filters::OwnFilters;
-pub(crate) use host_tid::HostTid;
+use mapping::ThreadMapping;
+use phase::ProcessMigration;
 use reports::Reports;
 use tasks::Tasks;
 pub(crate) use tasks::{Attachment, Task};
-pub(crate) use threads::Threads;
 
 /// A process of a guest.
 pub(crate) struct Process {

@@ -4,6 +4,7 @@
 //! with a program's own calls: they do not let a stack grow, and do not read write-only memory. So
 //! accesses that they refuse are checked again.
 
+pub(crate) mod page_stage;
 pub(crate) mod process;
 mod sharing;
 
@@ -22,7 +23,7 @@ use syscalls::memory::GuestMemory;
 use zerocopy::{FromBytes, Immutable, IntoBytes};
 
 use crate::coherence::spaces::Apart;
-use crate::guest::HostTid;
+use crate::host_tid::HostTid;
 use process::AddressSpace;
 
 /// Files under `/proc` for a process's memory, opened when first needed.

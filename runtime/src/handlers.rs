@@ -45,7 +45,7 @@ use syscalls::row::{Route, Row};
 
 use crate::call::{Syscall, Verdict};
 use crate::forwarding::worker::Worker;
-use crate::tracer::inbox::Decision;
+use crate::inbox::Decision;
 
 /// Decides what becomes of a call, while its thread waits.
 type Handler = fn(&mut Worker, Syscall) -> Verdict;

@@ -14,8 +14,8 @@ use protocol::{Kind, Lane, LaneError, Receiver, Sender};
 use reasons::Reason;
 use sys::thread::lock;
 
-use crate::files::delegations::Delegations;
-use crate::forwarding::round_trip;
+use crate::delegations::Delegations;
+use crate::round_trip;
 use ahead::Ahead;
 pub(crate) use ways::Ways;
 

@@ -9,11 +9,11 @@ use protocol::messages::control::{self, BodyId, ToHost};
 use reasons::Reason;
 
 use crate::background::STACK_BYTES;
-use crate::files::transfer;
+use crate::delegations::news;
+use crate::inbox::Order;
 use crate::migration::arrival::Arrival;
-use crate::migration::{precopy, templates};
+use crate::migration::{files, precopy, templates};
 use crate::supervisor::Supervisor;
-use crate::tracer::inbox::Order;
 
 /// Starts the thread that receives them, until home is lost.
 pub(crate) fn start(supervisor: &Arc<Supervisor>, receiver: Receiver) -> std::io::Result<()> {
@@ -34,10 +34,10 @@ fn receive(supervisor: &Arc<Supervisor>, mut receiver: Receiver) {
             Ok(ToHost::Place { body }) => place(supervisor, body),
             Ok(ToHost::Prepare { pid, departure }) => precopy::start(supervisor, pid, departure),
             Ok(ToHost::Template { number }) => templates::start(supervisor, number),
-            Ok(ToHost::Files { number }) => transfer::start(supervisor, number),
+            Ok(ToHost::Files { number }) => files::start(supervisor, number),
             Ok(ToHost::Object { object, news }) => {
                 let (files, home) = (&supervisor.files.local, &supervisor.home);
-                crate::files::news::add();
+                news::add();
                 supervisor
                     .shared_memory
                     .objects

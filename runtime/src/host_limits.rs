@@ -2,8 +2,6 @@
 //!
 //! They stay in force. A guest that nears one migrates home for the rest of its program, and so never meets it.
 
-mod cpu_time;
-
 use std::fs;
 
 use image::capture::maps;
@@ -12,8 +10,7 @@ use reasons::Reason;
 use sys::limits::{self, RLIMIT_AS, RLIMIT_CPU, RLIMIT_DATA, RLIMIT_STACK, Resource};
 use sys::proc_text::stat::{self, Field};
 
-use crate::guest::HostTid;
-pub(crate) use cpu_time::watch;
+use crate::host_tid::HostTid;
 
 /// Calls by which a process gets more memory.
 pub(crate) const GROWING_CALLS: [i64; 4] = [
@@ -23,7 +20,7 @@ pub(crate) const GROWING_CALLS: [i64; 4] = [
     libc::SYS_mprotect,
 ];
 /// Fraction of a limit that is left for what cannot be checked ahead: the calls of other threads, and stacks that grow.
-const RESERVE: u64 = 10;
+pub(crate) const RESERVE: u64 = 10;
 const PAGE_BYTES: u64 = 4096;
 
 /// Each limit, if it is lower here.
@@ -48,6 +45,11 @@ impl HostLimits {
             data_bytes: lower(RLIMIT_DATA),
             stack_bytes: lower(RLIMIT_STACK),
         }
+    }
+
+    /// Returns the limit of CPU time in seconds, if it is lower here.
+    pub(crate) fn cpu_s(&self) -> Option<u64> {
+        self.cpu_s
     }
 
     /// Whether the [`GROWING_CALLS`] have to be checked.

@@ -31,10 +31,14 @@
 
 mod background;
 mod call;
+mod clock_sync;
 mod clone;
 mod closing;
 mod coherence;
+mod cpu_limit;
 mod cpus;
+mod delegation_threads;
+mod delegations;
 mod dispatch;
 mod files;
 mod forwarding;
@@ -44,18 +48,27 @@ mod handlers;
 mod home;
 mod home_messages;
 mod host_limits;
+mod host_tid;
+mod inbox;
+mod lanes;
+mod latency;
 mod lock_order;
 mod migration;
 mod nobody;
 mod oom_kills;
+mod own_calls;
 mod pipes;
 mod processor;
 mod procfs;
+mod round_trip;
 mod settings;
 mod shared_memory;
+mod shared_objects;
 mod signals;
 mod supervisor;
+mod threads;
 mod tracer;
+mod workers;
 
 use std::io::BufRead;
 use std::os::fd::AsFd;
@@ -105,7 +118,7 @@ fn run() -> anyhow::Result<()> {
     sys::processor::agrees(&setup.processor, &sys::processor::features())
         .map_err(anyhow::Error::msg)?;
     if let Some(tunnel) = setup.hosting.as_ref().and_then(|hosting| hosting.tunnel) {
-        forwarding::round_trip::TUNNEL.get_or_init(|| tunnel.round_trip);
+        round_trip::TUNNEL.get_or_init(|| tunnel.round_trip);
     }
     let processor = processor::Processor::new(&setup);
     oom_kills::begin();
@@ -133,12 +146,12 @@ fn run() -> anyhow::Result<()> {
     let supervisor = Arc::new(supervisor);
     home_messages::start(&supervisor, receiver)?;
     closing::watch(&supervisor)?;
-    host_limits::watch(&supervisor)?;
+    cpu_limit::watch(&supervisor)?;
     if setup.hosting.is_some() {
         signals::interrupts::report(&supervisor.threads, &supervisor.home)?;
     }
     procfs::start(&supervisor)?;
-    files::threads::start(&supervisor)?;
+    delegation_threads::start(&supervisor)?;
     let cache = supervisor.files.contents.cache.clone();
     tracer::Tracer::new(supervisor, init).run();
     cache.inspect(|cache| cache.finish());

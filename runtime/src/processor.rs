@@ -20,7 +20,7 @@ use sys::cpuid::{self, Answer};
 use sys::processor::{self, Component, xsave_components};
 
 use crate::files::contents::Contents;
-use crate::guest::HostTid;
+use crate::host_tid::HostTid;
 use answers::Answers;
 use patched_code::PatchedCode;
 

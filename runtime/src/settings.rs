@@ -7,9 +7,9 @@ use anyhow::Context;
 use image::process_state::mapped_files::LocalFiles;
 use image::process_state::vdso::HomeVdso;
 use protocol::fault_injection::point;
+use protocol::log::CALL;
 use protocol::messages::supervisor_setup::RuntimeSetup;
 
-use crate::call::trace;
 use crate::host_limits::HostLimits;
 
 pub(crate) struct Settings {
@@ -49,7 +49,7 @@ impl Settings {
         let is_other = point("same-vdso").is_err();
         Ok(Settings {
             stats: setup.stats,
-            times_calls: setup.stats || trace::is_logged(),
+            times_calls: setup.stats || logs_calls(),
             writes_behind: setup.write_behind && setup.read_ahead && !setup.survive,
             survive: setup.survive,
             limits: HostLimits::of(setup),
@@ -63,4 +63,9 @@ impl Settings {
             userfaults: userfaults.filter(|_| setup.post_copy).map(Arc::new),
         })
     }
+}
+
+/// Whether calls are logged.
+pub(crate) fn logs_calls() -> bool {
+    tracing::enabled!(target: CALL, tracing::Level::DEBUG)
 }

@@ -8,11 +8,11 @@ use image::process_state::mapped_files::LocalFiles;
 use protocol::LaneError;
 
 use crate::coherence::Coherence;
+use crate::delegations::Delegations;
 use crate::files::Files;
-use crate::files::delegations::Delegations;
-use crate::files::shared_objects::SharedObjects;
-use crate::guest::Threads;
 use crate::home::Home;
+use crate::shared_objects::SharedObjects;
+use crate::threads::Threads;
 
 pub(crate) struct SharedMemory {
     pub(crate) objects: Arc<SharedObjects>,

@@ -22,7 +22,8 @@ use image::schema::PendingSignal;
 use sys::ptrace::{SignalFields, SignalInfo};
 use sys::thread::lock;
 
-use crate::guest::{HostTid, Threads};
+use crate::host_tid::HostTid;
+use crate::threads::Threads;
 use dispositions::Dispositions;
 pub(crate) use dispositions::{Disposition, ends};
 pub(crate) use due::{interrupt_if_due, is_due, is_sent_and_due, poll_arrivals};

@@ -12,20 +12,20 @@ use sys::process::Ids;
 use sys::ready::Bell;
 
 use crate::background::Helpers;
+use crate::clock_sync::ClockSync;
 use crate::coherence;
 use crate::cpus::GuestCpus;
 use crate::files::Files;
-use crate::forwarding::lanes::Lanes;
-use crate::guest::Threads;
 use crate::home::Home;
-use crate::migration::clock_sync::ClockSync;
+use crate::inbox::Inbox;
+use crate::lanes::Lanes;
 use crate::migration::templates::Templates;
 use crate::pipes::Shortcuts;
 use crate::processor::Processor;
 use crate::settings::Settings;
 use crate::shared_memory::SharedMemory;
 use crate::signals::SenderUid;
-use crate::tracer::inbox::Inbox;
+use crate::threads::Threads;
 
 pub(crate) struct Supervisor {
     pub(crate) settings: Settings,

@@ -1,6 +1,6 @@
 //! The tracer: the one thread on the host that traces init and all bodies. It never sleeps, and leaves every wait for home to a helper.
 //!
-//! Each field of [`Tracer`] keeps its state to itself. The files of this folder take one kind of stop or [order](inbox) through them.
+//! Each field of [`Tracer`] keeps its state to itself. The files of this folder take one kind of stop or [order](crate::inbox) through them.
 
 mod arrivals;
 mod body;
@@ -10,7 +10,6 @@ mod failures;
 mod filters;
 mod frozen;
 mod high_descriptors;
-pub(crate) mod inbox;
 mod injection;
 mod memory_policy;
 mod orders;
@@ -40,11 +39,12 @@ use sys::ptrace::{self, Change, Stop};
 use syscalls::row::Route;
 use syscalls::{filter, row};
 
-use crate::guest::{HostTid, Process, Task, Thread};
+use crate::guest::{Process, Task, Thread};
 use crate::handlers;
 use crate::handlers::paged_memory::{points_into, reason};
+use crate::host_tid::HostTid;
+use crate::inbox::Order;
 use crate::supervisor::Supervisor;
-use crate::tracer::inbox::Order;
 use arrivals::Arrivals;
 use body::Body;
 use clone::births::Births;

@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 use sys::seccomp::Listener;
 
 use crate::guest::Thread;
-use crate::tracer::inbox::{Inbox, Order};
+use crate::inbox::{Inbox, Order};
 
 /// The way to answer one call. Errors mean that its thread has been killed.
 #[derive(Clone, Copy)]

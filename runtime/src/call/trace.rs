@@ -7,13 +7,9 @@ use protocol::log::CALL;
 use syscalls::row;
 use syscalls::trace::{format_call, format_done, format_result};
 
-use crate::call::latency::Outcome;
 use crate::guest::Thread;
-
-/// Whether calls are logged.
-pub(crate) fn is_logged() -> bool {
-    tracing::enabled!(target: CALL, tracing::Level::DEBUG)
-}
+use crate::latency::Outcome;
+use crate::settings::logs_calls;
 
 /// Records a call that is about to be answered. `started`: when it was notified; `None` if calls
 /// are not timed.
@@ -27,7 +23,7 @@ pub(crate) fn call(
     let Some(started) = started else { return };
     let took = started.elapsed();
     thread.process.reports.count_call(nr, outcome, took);
-    if is_logged() {
+    if logs_calls() {
         log(thread, nr, args, outcome, took);
     }
 }

@@ -11,7 +11,8 @@ use sys::vm;
 
 use super::spaces::Apart;
 use super::{Asked, Coherence, State};
-use crate::guest::{HostTid, Process};
+use crate::guest::Process;
+use crate::host_tid::HostTid;
 
 /// Reason why a page cannot be had.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -17,8 +17,8 @@ use sys::userfault::Event;
 
 use super::pages::{Fault, Object, Revoked};
 use super::{Coherence, Outgoing, State};
-use crate::files::contents::shared_identity;
-use crate::files::delegations::Delegations;
+use crate::delegations::Delegations;
+use crate::shared_objects::shared_identity;
 
 /// Stands for the timer among the numbers of spaces.
 const TIMER: u64 = 0;

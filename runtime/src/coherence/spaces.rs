@@ -16,7 +16,7 @@ use sys::thread::lock;
 use sys::userfault::Userfault;
 
 use super::Coherence;
-use crate::guest::HostTid;
+use crate::host_tid::HostTid;
 
 /// A mapping of a paged object.
 #[derive(Debug, Clone, Copy)]

@@ -1,4 +1,4 @@
-//! Answers calls about files from this host's cache, as far as home has [delegated](super::delegations) them.
+//! Answers calls about files from this host's cache, as far as home has [delegated](crate::delegations) them.
 //!
 //! The [`Client`] decides and holds the content; this file copies between it and the guest. A read that hits the cache is
 //! [`Answer::Data`] in [`answer_once`].
@@ -15,9 +15,9 @@ use zerocopy::IntoBytes;
 
 use super::Files;
 use crate::call::Verdict;
-use crate::forwarding::own_calls::{NOTHING, RENEW};
 use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
+use crate::own_calls::{NOTHING, RENEW};
 
 /// Most bytes of a read that are gathered at once.
 const READ_BYTES_MAX: u64 = 4 << 20;

@@ -17,11 +17,11 @@ use vfs::client::{Piece, Source};
 use vfs::messages::DATA_MAX;
 
 use super::cache_writer::CacheWriter;
-use super::delegations::Delegations;
 use super::download::{self, Download};
 use super::eviction::Evictor;
 use super::peers::Peers;
-use crate::forwarding::client::CallLane;
+use crate::delegations::Delegations;
+use crate::lanes::client::CallLane;
 
 pub(crate) struct Contents {
     pub(crate) files: Arc<LocalFiles>,
@@ -45,17 +45,6 @@ pub(crate) fn identity(
         path: String::from_utf8_lossy(path).into_owned(),
         device: digest.device,
         inode: digest.inode,
-    }
-}
-
-/// Returns what a mapping shows of a shared file at home, whose content has no digest.
-pub(crate) fn shared_identity(path: String, device: (u32, u32), inode: u64) -> FileIdentity {
-    FileIdentity {
-        digest: [0; 32],
-        bytes: 0,
-        path,
-        device,
-        inode,
     }
 }
 

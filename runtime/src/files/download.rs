@@ -13,7 +13,7 @@ use protocol::LaneError;
 use protocol::messages::file_parts::{PART_BYTES_MAX, Part, Ticket};
 
 use super::peers::{Offer, Peer, Peers};
-use crate::forwarding::client::CallLane;
+use crate::lanes::client::CallLane;
 
 const PART_BYTES: u64 = PART_BYTES_MAX as u64;
 /// Parts that are requested before they are needed. That is more than TCP's window, which therefore sets the pace,

@@ -14,7 +14,7 @@ use sys::thread::{lock, spawn};
 use super::cache_writer::CacheWriter;
 use super::peers::Peers;
 use crate::background::STACK_BYTES;
-use crate::guest::Threads;
+use crate::threads::Threads;
 
 /// Most bytes in memory, however large the cache is. A host without a cache keeps as many: otherwise each program would fetch its
 /// libraries again.

@@ -9,10 +9,10 @@ use syscalls::wire::{CALL_BYTES_MAX, WHOLE_BYTES_MAX};
 use zerocopy::IntoBytes;
 
 use crate::call::Verdict;
-use crate::forwarding::own_calls::FLAGS;
 use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
-use crate::tracer::inbox::Decision;
+use crate::inbox::Decision;
+use crate::own_calls::FLAGS;
 
 /// Returns how many bytes a call writes, if it is one that can write to a file.
 fn length(row: &Row, args: &[u64; 6], memory: &dyn GuestMemory) -> Option<u64> {

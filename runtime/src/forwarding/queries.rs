@@ -4,11 +4,11 @@ use image::interrupted_calls::receive_all::Source;
 use image::interrupted_calls::{low_water, memory_of};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes};
 
-use super::own_calls::{GET_CAPABILITIES, GET_OPTION, GET_TERMINAL, POLL, SEEK, STATUS};
 use crate::call::Verdict;
 use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 use crate::guest_memory::{OWN, Scratch};
+use crate::own_calls::{GET_CAPABILITIES, GET_OPTION, GET_TERMINAL, POLL, SEEK, STATUS};
 
 /// `struct stat`.
 #[derive(FromBytes, IntoBytes, Immutable)]

@@ -6,10 +6,10 @@ use std::time::Duration;
 use image::interrupted_calls::socket_timeout::{Direction, as_limit};
 use image::interrupted_calls::{self, Rest, Unfinished};
 
-use crate::forwarding::own_calls::SET_OPTION;
 use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 use crate::guest_memory::{OWN, Scratch};
+use crate::own_calls::SET_OPTION;
 
 /// Bytes of a `struct timeval`.
 const VALUE_BYTES: u64 = 16;

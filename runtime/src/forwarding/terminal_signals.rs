@@ -1,10 +1,10 @@
 //! Signals by which a terminal stops background processes, masked at home during a call.
 
 use crate::call::Verdict;
-use crate::forwarding::own_calls::SET_MASK;
 use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 use crate::guest_memory::{Literal, OWN};
+use crate::own_calls::SET_MASK;
 
 /// Signals by which a terminal stops a process in the background.
 const STOPS: u64 = 1 << (libc::SIGTTIN - 1) | 1 << (libc::SIGTTOU - 1);

@@ -15,13 +15,13 @@ use syscalls::row::Row;
 use syscalls::wire::CALL_BYTES_MAX;
 use vfs::messages::{Ask, Granted};
 
-use super::client::CallLane;
 use super::continuation::Reply;
 use crate::call::Verdict;
 use crate::guest::{TemporaryMask, Thread};
+use crate::inbox::Decision;
+use crate::lanes::client::CallLane;
 use crate::signals;
 use crate::supervisor::Supervisor;
-use crate::tracer::inbox::Decision;
 
 const EINTR: i64 = -(libc::EINTR as i64);
 

@@ -8,8 +8,8 @@ use protocol::messages::control::ToHome;
 use reasons::{HomeCall, Reason};
 use sys::thread::lock;
 
-use crate::call::latency::{Calls, Outcome};
 use crate::home::Home;
+use crate::latency::{Calls, Outcome};
 
 pub(crate) struct Reports {
     pid: i32,

@@ -16,13 +16,13 @@ use image::schema::{Backing, Mapping, READ_ONLY};
 use image::{Image, ImageError};
 use sys::thread::lock;
 
+use super::page_stage::Pages;
 use super::sharing::Sharing;
 use super::{BodyMemory, MemoryFiles};
 use crate::clone::Birth;
 use crate::coherence::Coherence;
 use crate::coherence::spaces::Apart;
-use crate::guest::HostTid;
-use crate::migration::page_stage::Pages;
+use crate::host_tid::HostTid;
 
 pub(crate) struct ProcessMemory {
     space: Arc<AddressSpace>,

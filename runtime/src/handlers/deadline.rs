@@ -10,10 +10,10 @@ use syscalls::memory::GuestMemory;
 use zerocopy::IntoBytes;
 
 use crate::call::{Syscall, Verdict};
-use crate::forwarding::own_calls::CLOCK;
 use crate::forwarding::worker::{Request, Worker};
 use crate::guest::Thread;
 use crate::guest_memory::{BodyMemory, OWN, Scratch};
+use crate::own_calls::CLOCK;
 
 /// Earliest deadline that is a time of day, the year 2001. The calls do not name their clock, but no
 /// other clock gets that far: those count from boot.

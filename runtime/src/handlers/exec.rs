@@ -10,17 +10,16 @@ use reasons::Reason;
 use sys::thread::lock;
 use zerocopy::IntoBytes;
 
-use crate::call::latency::Outcome;
-use crate::call::trace;
-use crate::call::{Syscall, Verdict};
-use crate::forwarding::own_calls::{PUSH_MASK, QUEUE_SIGNAL, TAKE_SIGNAL};
+use crate::call::{Syscall, Verdict, trace};
 use crate::forwarding::worker::{Request, Worker};
 use crate::guest::Thread;
 use crate::guest_memory::{ByPages, Literal, OWN};
 use crate::handlers::seccomp;
+use crate::inbox::Order;
+use crate::latency::Outcome;
 use crate::migration::arrival::Arrival;
+use crate::own_calls::{PUSH_MASK, QUEUE_SIGNAL, TAKE_SIGNAL};
 use crate::signals::{self, Incoming};
-use crate::tracer::inbox::Order;
 
 pub(super) fn execute(worker: &mut Worker, call: Syscall) -> Verdict {
     let (thread, process) = (call.thread, &call.thread.process);

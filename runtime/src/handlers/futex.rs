@@ -18,10 +18,10 @@ use crate::call::Verdict;
 use crate::coherence::access::{Absent, Then};
 use crate::coherence::spaces::Apart;
 use crate::coherence::{Asked, Coherence};
-use crate::forwarding::own_calls::TRY_LOCK;
 use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 use crate::guest_memory::{Literal, OWN};
+use crate::own_calls::TRY_LOCK;
 use crate::signals;
 
 /// Bits of a waiter or waker that names none, and the count that wakes all.

@@ -6,9 +6,9 @@ use syscalls::row::Route;
 
 use super::{map_query, terminal};
 use crate::call::{Syscall, Verdict};
-use crate::forwarding::own_calls::UNKNOWN_CONTROL;
 use crate::forwarding::queries::FileStatus;
 use crate::forwarding::worker::{Request, Worker, with_gap};
+use crate::own_calls::UNKNOWN_CONTROL;
 
 pub(super) fn control(worker: &mut Worker, call: Syscall) -> Verdict {
     let (thread, row, args) = (call.thread, call.row, call.args);

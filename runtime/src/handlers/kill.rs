@@ -12,10 +12,10 @@ use sys::ptrace::SignalInfo;
 use syscalls::memory::GuestMemory;
 
 use crate::call::{Syscall, Verdict};
-use crate::forwarding::own_calls::{GET_LIMIT, USER};
 use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 use crate::guest_memory::{OWN, Scratch};
+use crate::own_calls::{GET_LIMIT, USER};
 use crate::signals::{self, Sent};
 
 /// Time after which a process that has not died of its own signal is taken to have set a handler.

@@ -6,7 +6,7 @@ use sys::guard_pages::{INSTALL, REMOVE};
 
 use crate::call::{Syscall, Verdict};
 use crate::forwarding::worker::Worker;
-use crate::tracer::inbox::Decision;
+use crate::inbox::Decision;
 
 pub(super) fn advise(worker: &mut Worker, call: Syscall) -> Verdict {
     let (thread, row, args) = (call.thread, call.row, call.args);

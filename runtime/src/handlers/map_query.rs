@@ -7,10 +7,10 @@ use protocol::messages::map_query::{Asked, BUILD_ID_BYTES_MAX, MapQuery, NAME_BY
 use syscalls::memory::GuestMemory;
 
 use crate::call::Verdict;
-use crate::forwarding::own_calls::FIND_MAPPING;
 use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 use crate::guest_memory::{OWN, Scratch};
+use crate::own_calls::FIND_MAPPING;
 
 /// Largest structure that the kernel accepts.
 const SIZE_MAX: u64 = 4096;

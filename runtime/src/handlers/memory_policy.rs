@@ -8,11 +8,11 @@ use syscalls::memory::GuestMemory;
 use syscalls::row;
 use zerocopy::IntoBytes;
 
-use crate::forwarding::own_calls::{ALLOWED_NODES, BIND, NODE_OF_DEPUTY, ROOM_FOR_NODES};
 use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 use crate::guest_memory::{Literal, OWN, Scratch};
-use crate::tracer::inbox::Checked;
+use crate::inbox::Checked;
+use crate::own_calls::{ALLOWED_NODES, BIND, NODE_OF_DEPUTY, ROOM_FOR_NODES};
 
 pub(crate) const MPOL_F_NODE: u64 = 1;
 const MPOL_F_MEMS_ALLOWED: u64 = 4;

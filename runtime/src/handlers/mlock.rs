@@ -9,8 +9,8 @@ use syscalls::row::Row;
 
 use crate::call::{Syscall, Verdict};
 use crate::forwarding::worker::Worker;
-use crate::guest::HostTid;
-use crate::tracer::inbox::Decision;
+use crate::host_tid::HostTid;
+use crate::inbox::Decision;
 
 pub(super) fn lock(worker: &mut Worker, call: Syscall) -> Verdict {
     let (thread, row, args) = (call.thread, call.row, call.args);

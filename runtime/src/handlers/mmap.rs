@@ -20,11 +20,11 @@ use vfs::messages::{DATA_MAX, Digest};
 use crate::call::{Syscall, Verdict};
 use crate::coherence::spaces::Change;
 use crate::files::{answers, contents};
-use crate::forwarding::client::Described;
 use crate::forwarding::worker::Worker;
 use crate::guest::{Attachment, Task, Thread};
 use crate::handlers::segments;
-use crate::tracer::inbox::Decision;
+use crate::inbox::Decision;
+use crate::lanes::client::Described;
 
 /// End of the address space of a process.
 const TASK_END: u64 = 0x7fff_ffff_f000;

@@ -14,8 +14,8 @@ use zerocopy::IntoBytes;
 use super::memory_policy::node_of_home;
 use crate::call::{Syscall, Verdict};
 use crate::forwarding::worker::Worker;
-use crate::guest::HostTid;
-use crate::migration::page_stage::Stage;
+use crate::guest_memory::page_stage::Stage;
+use crate::host_tid::HostTid;
 
 pub(super) fn move_pages(worker: &mut Worker, call: Syscall) -> Verdict {
     let (thread, row, args) = (call.thread, call.row, call.args);

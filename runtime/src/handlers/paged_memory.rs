@@ -15,7 +15,7 @@ use crate::clone::Birth;
 use crate::coherence::spaces::Apart;
 use crate::forwarding::worker::Worker;
 use crate::guest::{Task, Thread};
-use crate::tracer::inbox::Decision;
+use crate::inbox::Decision;
 
 /// Bytes behind a pointer that the kernel may use, unless the call has a length: more than `struct rusage`.
 const POINTED_BYTES: u64 = 256;

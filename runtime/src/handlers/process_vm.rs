@@ -6,9 +6,9 @@ use syscalls::memory::GuestMemory;
 use zerocopy::IntoBytes;
 
 use crate::call::{Syscall, Verdict};
-use crate::forwarding::own_calls::PROBE_MEMORY;
 use crate::forwarding::worker::Worker;
 use crate::guest_memory::{Literal, OWN};
+use crate::own_calls::PROBE_MEMORY;
 
 /// Longest array of ranges.
 const RANGES_MAX: u64 = 1024;

@@ -7,10 +7,10 @@ use sys::limits::{self, Limit};
 use syscalls::memory::GuestMemory;
 
 use crate::call::{Syscall, Verdict};
-use crate::forwarding::own_calls::GET_LIMIT;
 use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 use crate::guest_memory::{OWN, Scratch};
+use crate::own_calls::GET_LIMIT;
 
 pub(super) fn limit(worker: &mut Worker, call: Syscall) -> Verdict {
     let (thread, row, args) = (call.thread, call.row, call.args);

@@ -8,10 +8,10 @@ use reasons::HomeCall;
 use syscalls::memory::GuestMemory;
 
 use crate::call::{Syscall, Verdict};
-use crate::forwarding::own_calls::{ACTION_KNOWN, LISTENER_SIZES, NOTE_FILTER};
 use crate::forwarding::worker::Worker;
 use crate::guest::{Task, Thread};
 use crate::guest_memory::{Literal, OWN};
+use crate::own_calls::{ACTION_KNOWN, LISTENER_SIZES, NOTE_FILTER};
 
 const EINVAL: i64 = -(libc::EINVAL as i64);
 const EFAULT: i64 = -(libc::EFAULT as i64);

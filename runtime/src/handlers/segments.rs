@@ -13,9 +13,10 @@ use syscalls::memory::GuestMemory;
 
 use crate::call::{Syscall, Verdict};
 use crate::forwarding::worker::Worker;
-use crate::guest::{Attachment, HostTid, Task, Thread};
+use crate::guest::{Attachment, Task, Thread};
+use crate::guest_memory::page_stage::Stage;
 use crate::handlers::mmap::{ask, begin_change, object_file};
-use crate::migration::page_stage::Stage;
+use crate::host_tid::HostTid;
 
 const EINVAL: i64 = -(libc::EINVAL as i64);
 /// Attached segments begin at a multiple of this.

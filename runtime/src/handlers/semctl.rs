@@ -3,9 +3,9 @@
 use reasons::HomeCall;
 
 use crate::call::{Syscall, Verdict};
-use crate::forwarding::own_calls::{GET_SEMAPHORES, SET_SEMAPHORES};
 use crate::forwarding::worker::{Request, Worker};
 use crate::guest_memory::{OWN, Scratch};
+use crate::own_calls::{GET_SEMAPHORES, SET_SEMAPHORES};
 
 /// Words of `struct semid_ds`, and the index of `sem_nsems`.
 const DESCRIPTION_WORDS: usize = 13;

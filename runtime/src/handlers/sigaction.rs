@@ -6,10 +6,10 @@ use syscalls::memory::GuestMemory;
 use zerocopy::IntoBytes;
 
 use crate::call::{Syscall, Verdict};
-use crate::forwarding::own_calls::SET_ACTION;
 use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 use crate::guest_memory::{Literal, OWN};
+use crate::own_calls::SET_ACTION;
 use crate::signals::Disposition;
 
 /// Signals whose disposition has an effect at home at any time. Any other one stops the deputy even if that ignores it,

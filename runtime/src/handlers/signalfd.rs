@@ -12,10 +12,10 @@ use syscalls::row::Row;
 
 use super::exec::push_signal;
 use crate::call::{Syscall, Verdict};
-use crate::forwarding::own_calls::{PENDING, QUEUE_PROCESS_SIGNAL};
 use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 use crate::guest_memory::{Literal, OWN, Scratch};
+use crate::own_calls::{PENDING, QUEUE_PROCESS_SIGNAL};
 use crate::signals::{self, Incoming};
 
 /// Forwards a call that may make further signals stay pending at home.

@@ -1,8 +1,8 @@
 //! vmsplice(2): from memory into a pipe, or from a pipe to memory. The descriptor decides.
 
 use crate::call::{Syscall, Verdict};
-use crate::forwarding::own_calls::{FLAGS, VMSPLICE_OUT};
 use crate::forwarding::worker::{Request, Worker};
+use crate::own_calls::{FLAGS, VMSPLICE_OUT};
 
 pub(super) fn vmsplice(worker: &mut Worker, call: Syscall) -> Verdict {
     let (thread, row, args) = (call.thread, call.row, call.args);

@@ -10,7 +10,7 @@ use protocol::messages::calls::ImageHeader;
 use protocol::messages::control::BodyId;
 use vfs::messages::Granted;
 
-use crate::forwarding::client::CallLane;
+use crate::lanes::client::CallLane;
 use crate::supervisor::Supervisor;
 
 pub(crate) struct Arrival {

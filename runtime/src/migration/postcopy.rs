@@ -18,9 +18,9 @@ use sys::pidfd;
 
 use crate::background::STACK_BYTES;
 use crate::guest::Process;
-use crate::migration::page_stage::Stage;
+use crate::guest_memory::page_stage::Stage;
+use crate::inbox::Order;
 use crate::supervisor::Supervisor;
-use crate::tracer::inbox::Order;
 
 /// Fetches the missing pages of `process`, if there are any; then tells home to drop its copies.
 pub(crate) fn start(

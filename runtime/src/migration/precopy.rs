@@ -12,10 +12,10 @@ use protocol::messages::pages::Which;
 
 use crate::background::STACK_BYTES;
 use crate::guest::Process;
-use crate::migration::page_stage::Stage;
+use crate::guest_memory::page_stage::Stage;
+use crate::inbox::Order;
 use crate::migration::postcopy;
 use crate::supervisor::Supervisor;
-use crate::tracer::inbox::Order;
 
 /// Longest time for measuring home's clocks precisely.
 const CLOCKS_MAX: Duration = Duration::from_millis(200);

@@ -11,9 +11,9 @@ use protocol::messages::pages::Which;
 use sys::thread::lock;
 
 use crate::background::STACK_BYTES;
+use crate::inbox::Order;
 use crate::migration::postcopy;
 use crate::supervisor::Supervisor;
-use crate::tracer::inbox::Order;
 
 /// The memory of each template, by its number. The tracer has their processes.
 #[derive(Default)]

@@ -8,9 +8,9 @@ use syscalls::marshal::Marshalled;
 
 use super::incoming::{Incoming, info_of_kill};
 use super::pending::{bit, sets};
-use crate::forwarding::own_calls::TAKE_DETAILS;
 use crate::guest::Thread;
 use crate::guest_memory::{OWN, Scratch};
+use crate::own_calls::TAKE_DETAILS;
 
 /// Takes a signal that is pending at home for `thread` or its process. `None`: another thread has taken it.
 pub(crate) fn take_at_home(thread: &Thread, signal: i32) -> Option<SignalInfo> {

@@ -12,7 +12,7 @@ use super::dispositions::{Disposition, ends};
 use super::due::interrupt_if_due;
 use super::incoming::{FIRST_QUEUED, Incoming, Sent};
 use super::pending::{bit, sets};
-use crate::files::news;
+use crate::delegations::news;
 use crate::guest::current_call::TerminalSignal;
 use crate::guest::{Process, Thread};
 use crate::home::Home;

@@ -7,8 +7,8 @@ use protocol::messages::control::ToHome;
 
 use super::Disposition;
 use crate::background::STACK_BYTES;
-use crate::guest::Threads;
 use crate::home::Home;
+use crate::threads::Threads;
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(200);
 

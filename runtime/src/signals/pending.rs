@@ -2,7 +2,7 @@
 
 use sys::proc_text::set_field;
 
-use crate::guest::HostTid;
+use crate::host_tid::HostTid;
 
 /// Pending and blocked signals of a thread. Those pending for its process are included.
 pub(crate) struct Sets {

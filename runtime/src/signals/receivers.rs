@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet};
 
 use super::pending::bit;
-use crate::guest::HostTid;
+use crate::host_tid::HostTid;
 
 /// State of a process's threads as receivers of signals, by their ids on this node. Locked while a signal is sent.
 #[derive(Default)]

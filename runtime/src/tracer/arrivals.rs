@@ -11,7 +11,7 @@ use image::restore::precopy_target::Prepared;
 use image::schema::PageRun;
 use paging::precopy::Incoming;
 
-use crate::guest::HostTid;
+use crate::host_tid::HostTid;
 use crate::migration::arrival::Arrival;
 
 /// What an arriving process waits for.

@@ -15,8 +15,9 @@ use super::to_home::precopy::Preceding;
 use super::to_home::refused_instruction::RefusedInstructions;
 use super::to_home::requests::Request;
 use super::to_home::snapshots::Baseline;
-use crate::guest::{HostTid, Process};
-use crate::migration::phase::Phase;
+use crate::guest::Process;
+use crate::guest::phase::Phase;
+use crate::host_tid::HostTid;
 
 /// The tracer's state of one body.
 pub(crate) struct Body {

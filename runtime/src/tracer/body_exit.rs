@@ -9,8 +9,9 @@ use sys::ptrace::Usage;
 use sys::thread::lock;
 
 use super::Tracer;
-use crate::forwarding::client::CallLane;
-use crate::guest::{HostTid, Thread};
+use crate::guest::Thread;
+use crate::host_tid::HostTid;
+use crate::lanes::client::CallLane;
 
 /// Longest wait for the deferred writes of a process that a signal has ended: others may have filled its pipe.
 const KILLED_WAIT: Duration = Duration::from_secs(5);

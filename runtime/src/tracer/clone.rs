@@ -20,16 +20,17 @@ use vfs::client::Forwarded;
 use vfs::messages::Ask;
 
 use super::body::Body;
-use super::inbox::Order;
 use super::resume::Resume;
 use super::{Result, Tracer};
 use crate::clone::{Birth, CloneError};
-use crate::forwarding::client::CallLane;
-use crate::forwarding::own_calls::CLONE;
-use crate::guest::{HostTid, Task, Thread};
+use crate::guest::{Task, Thread};
 use crate::guest_memory::BodyMemory;
+use crate::guest_memory::page_stage::Stage;
 use crate::handlers::paged_memory;
-use crate::migration::page_stage::Stage;
+use crate::host_tid::HostTid;
+use crate::inbox::Order;
+use crate::lanes::client::CallLane;
+use crate::own_calls::CLONE;
 use crate::signals;
 use crate::supervisor::Supervisor;
 

@@ -4,8 +4,8 @@ use image::process_state::fatal_signals;
 use reasons::Reason;
 
 use super::{Result, Tracer};
-use crate::guest::HostTid;
-use crate::migration::phase::Phase;
+use crate::guest::phase::Phase;
+use crate::host_tid::HostTid;
 
 impl Tracer {
     /// Gives up the body of thread `outer` after an error. Home tells its user `what` the tracer has tried.

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use protocol::messages::control::BodyId;
 
-use crate::guest::HostTid;
+use crate::host_tid::HostTid;
 
 /// The bodies, each with its threads that have stopped so far.
 #[derive(Default)]

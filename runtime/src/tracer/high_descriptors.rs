@@ -14,13 +14,14 @@ use sys::seccomp::stopping;
 use syscalls::{descriptors, row};
 
 use super::filters::HIGH_DESCRIPTORS;
-use super::inbox::Checked;
 use super::injection::inject;
 use super::stopped_call::arguments;
 use super::{Result, Tracer};
 use crate::files::answers;
 use crate::forwarding::worker::Worker;
-use crate::guest::{HostTid, Thread};
+use crate::guest::Thread;
+use crate::host_tid::HostTid;
+use crate::inbox::Checked;
 
 /// Whether the second filter stops threads before call `nr`.
 pub(crate) fn is_about_them(nr: u64) -> bool {

@@ -7,7 +7,7 @@ use image::capture::maps;
 use image::inject::{Injector, Loan};
 use image::process_state::resend_signals::resend;
 
-use crate::guest::HostTid;
+use crate::host_tid::HostTid;
 
 /// Finds what calls of process `outer` need. `unfiltered`: they come from where workers and the program's filters let them pass.
 pub(super) fn loan(outer: HostTid, unfiltered: bool) -> Result<Loan, ImageError> {

@@ -14,13 +14,14 @@ use sys::errno::ERESTARTNOINTR;
 use sys::ptrace::Registers;
 use syscalls::memory::GuestMemory;
 
-use super::inbox::Checked;
 use super::stopped_call::arguments;
 use super::{Result, Tracer};
-use crate::call::latency::Outcome;
 use crate::call::trace;
-use crate::guest::{HostTid, Thread};
+use crate::guest::Thread;
 use crate::handlers::memory_policy::{MPOL_F_NODE, nodes_bytes};
+use crate::host_tid::HostTid;
+use crate::inbox::Checked;
+use crate::latency::Outcome;
 
 const MPOL_BIND: u32 = 2;
 const MPOL_PREFERRED_MANY: u32 = 5;

@@ -5,10 +5,10 @@ use reasons::Reason;
 use sys::ptrace;
 
 use super::body::Recall;
-use super::inbox::Order;
 use super::resume::Resume;
 use super::{Result, Tracer};
-use crate::guest::HostTid;
+use crate::host_tid::HostTid;
+use crate::inbox::Order;
 use crate::signals::Sent;
 
 impl Tracer {

@@ -7,13 +7,13 @@ use image::ImageError;
 use image::precopy::dirty_tracker;
 use sys::userfault::Userfault;
 
-use super::inbox::Order;
-use super::injection;
 use super::resume::Resume;
-use super::{Result, Tracer, robust_futexes};
+use super::{Result, Tracer, injection, robust_futexes};
 use crate::coherence::spaces::{Apart, Change};
-use crate::guest::{HostTid, Process};
-use crate::migration::phase::Phase;
+use crate::guest::Process;
+use crate::guest::phase::Phase;
+use crate::host_tid::HostTid;
+use crate::inbox::Order;
 
 impl Tracer {
     /// Watches the paged objects that `process` has mapped now, after a `change` or before it first runs. Its

@@ -8,7 +8,7 @@ use sys::ptrace;
 
 use super::body::Body;
 use super::{Result, Tracer};
-use crate::guest::HostTid;
+use crate::host_tid::HostTid;
 
 /// How a stopped thread continues.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -18,29 +18,16 @@ use syscalls::GuestMemory;
 use syscalls::row;
 use syscalls::row::{Route, Row};
 
-use super::inbox::Order;
 use super::resume::Resume;
 use super::stopped_call::rewind;
 use super::{Result, Tracer};
-use crate::guest::{HostTid, Process, Thread};
-use crate::migration::phase::Phase;
+use crate::guest::phase::Phase;
+use crate::guest::{Process, Thread};
+use crate::host_tid::HostTid;
+use crate::inbox::{Order, Received};
 use crate::signals::{self, Disposition, Sent};
 use crate::supervisor::Supervisor;
 use crate::tracer::to_home::requests::Waiter;
-
-/// How a thread was notified of a signal that is pending at home.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Received {
-    /// The signal is about to be delivered.
-    Delivered(i32),
-    /// sigtimedwait has returned it.
-    Waited {
-        /// Where the signal's details go; 0: nowhere.
-        at: u64,
-        /// The rest of a call that the thread continues.
-        rest: Option<Unfinished>,
-    },
-}
 
 impl Tracer {
     /// A thread is about to receive a signal.

@@ -5,11 +5,12 @@ use std::time::Instant;
 
 use sys::ptrace::Registers;
 
-use super::inbox::{Checked, Order};
 use super::resume::Resume;
 use super::{Result, Tracer};
 use crate::forwarding::worker::Worker;
-use crate::guest::{HostTid, Thread};
+use crate::guest::Thread;
+use crate::host_tid::HostTid;
+use crate::inbox::{Checked, Order};
 
 /// Asks home about a call, given by its number and arguments. `None`: the thread is gone.
 pub(crate) type Check = fn(&mut Worker, &Thread, u64, &[u64; 6]) -> Option<Checked>;

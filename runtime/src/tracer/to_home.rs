@@ -32,9 +32,9 @@ use sys::process::has_lost_leader;
 use super::body::{Body, Recall};
 use super::signal_delivery::begun_call;
 use super::{Tracer, is_executed_here};
+use crate::guest::phase::Phase;
 use crate::guest::{Process, Thread};
-use crate::migration::page_stage::Stage;
-use crate::migration::phase::Phase;
+use crate::guest_memory::page_stage::Stage;
 use crate::migration::postcopy;
 
 /// Longest time until all threads of a process have stopped. The parent of a vfork stops only when

@@ -20,37 +20,27 @@ use paging::precopy::Incoming;
 use protocol::messages::control::{BodyId, ToHome};
 use reasons::Reason;
 use sys::ptrace;
-use sys::userfault::Userfault;
 use vfs::client::{Caller, Isolation, SignalCount};
 
 use super::arrivals::{Admission, PrecopyTarget};
 use super::filters::Kind;
-use super::inbox::Order;
 use super::signal_delivery::begun_call;
 use super::{Tracer, is_executed_here};
-use crate::dispatch;
-use crate::dispatch::workers::Pool;
-use crate::files::news;
-use crate::files::process::ProcessFiles;
-use crate::forwarding::round_trip;
-use crate::guest::{Arrived, HostTid, Process, ProcessCpuTime, Thread};
+use crate::delegations::news;
+use crate::guest::files::ProcessFiles;
+use crate::guest::phase::Phase;
+use crate::guest::{Arrived, Process, ProcessCpuTime, Thread};
 use crate::guest_memory::process::ProcessMemory;
+use crate::host_tid::HostTid;
+use crate::inbox::{Made, Order};
 use crate::migration::arrival::Arrival;
-use crate::migration::phase::Phase;
 use crate::migration::postcopy;
+use crate::workers::Pool;
+use crate::{dispatch, round_trip};
 
 /// Longest time that a body waits until its clocks are right: more than any measurement is wrong, unless home
 /// says nonsense.
 const EARLY_MAX: Duration = Duration::from_secs(20);
-
-/// A body that has yet to run its first instruction.
-pub(crate) struct Made {
-    image: Image,
-    /// In the order of the image's.
-    threads: Vec<HostTid>,
-    /// Reports the faults on pages that come later.
-    userfault: Option<Userfault>,
-}
 
 impl Tracer {
     /// A program has arrived: its body is made now, or once the old body has ended.

@@ -13,7 +13,8 @@ use super::{Result, Tracer};
 use crate::call::responder::Responder;
 use crate::dispatch;
 use crate::forwarding::worker::Worker;
-use crate::guest::{HostTid, Thread};
+use crate::guest::Thread;
+use crate::host_tid::HostTid;
 
 /// The `si_code` of a stop by a filter.
 const STOPPED_BY_FILTER: i32 = libc::SIGTRAP | libc::PTRACE_EVENT_SECCOMP << 8;

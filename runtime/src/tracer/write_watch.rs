@@ -1,11 +1,12 @@
-//! Guests whose writes into shared objects are watched: [`crate::files::shared_objects`].
+//! Guests whose writes into shared objects are watched: [`crate::shared_objects`].
 
 use image::ImageError;
 use image::precopy::dirty_tracker;
 
 use super::Tracer;
 use super::injection::loan;
-use crate::guest::{HostTid, Process};
+use crate::guest::Process;
+use crate::host_tid::HostTid;
 
 impl Tracer {
     /// Begins to watch what `process` writes into shared objects. Its thread `outer` is stopped behind a

@@ -10,7 +10,7 @@ use image::schema::PageRun;
 use image::{Image, ImageError};
 use paging::template::Memory;
 
-use crate::guest::HostTid;
+use crate::host_tid::HostTid;
 
 /// The zygotes, by the numbers of their templates.
 #[derive(Default)]

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use crate::clone::Birth;
-use crate::forwarding::client::CallLane;
-use crate::guest::HostTid;
+use crate::host_tid::HostTid;
+use crate::lanes::client::CallLane;
 use crate::signals::Sent;
 
 /// Time after which the event of a birth is lost: its parent was killed while it forked.

@@ -5,7 +5,7 @@ use image::capture::maps;
 use nix::sys::sysinfo::sysinfo;
 use sys::PAGE_BYTES;
 
-use crate::guest::HostTid;
+use crate::host_tid::HostTid;
 
 /// Whether the kernel here refuses a copy of the memory of process `outer`: one area that the
 /// process may write is larger than all memory and swap space of this node,

@@ -9,8 +9,8 @@ use reasons::HomeCall;
 
 use crate::clone::Birth;
 use crate::forwarding::worker::Worker;
-use crate::guest::HostTid;
-use crate::tracer::inbox::Order;
+use crate::host_tid::HostTid;
+use crate::inbox::Order;
 use crate::tracer::{Result, Tracer};
 
 impl Tracer {

@@ -9,7 +9,8 @@ use sys::ptrace::{self, Registers};
 use sys::vm;
 use zerocopy::IntoBytes;
 
-use crate::guest::{HostTid, Thread};
+use crate::guest::Thread;
+use crate::host_tid::HostTid;
 use crate::signals::{Disposition, bit};
 use crate::tracer::injection::inject;
 use crate::tracer::{Result, Tracer};

@@ -2,7 +2,7 @@
 
 use sys::errno::ERESTARTNOHAND;
 
-use crate::guest::HostTid;
+use crate::host_tid::HostTid;
 use crate::signals::is_from_outside;
 use crate::tracer::{Result, Tracer};
 

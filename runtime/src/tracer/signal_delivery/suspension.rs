@@ -11,7 +11,8 @@ use image::interrupted_calls::Unfinished;
 use sys::errno::ERESTARTNOHAND;
 use sys::proc_text::stat::{self, Field};
 
-use crate::guest::{HostTid, Task, TemporaryMask, Thread};
+use crate::guest::{Task, TemporaryMask, Thread};
+use crate::host_tid::HostTid;
 use crate::signals;
 use crate::tracer::stopped_call::rewind;
 

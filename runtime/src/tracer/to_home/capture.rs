@@ -9,7 +9,8 @@ use image::schema::{PendingSignal, READ_ONLY};
 use image::{Image, ImageError};
 use sys::thread::lock;
 
-use crate::guest::{HostTid, Thread};
+use crate::guest::Thread;
+use crate::host_tid::HostTid;
 use crate::supervisor::Supervisor;
 use crate::tracer::body::Body;
 

@@ -13,8 +13,9 @@ use sys::ptrace;
 use sys::ptrace::SignalFields;
 
 use super::requests::Waiter;
-use crate::guest::{HostTid, Thread};
+use crate::guest::Thread;
 use crate::handlers::paged_memory;
+use crate::host_tid::HostTid;
 use crate::signals::Incoming;
 use crate::tracer::{Result, Tracer};
 

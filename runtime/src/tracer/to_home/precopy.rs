@@ -11,7 +11,7 @@ use reasons::Reason;
 use sys::userfault::watches_writes;
 
 use crate::guest::Process;
-use crate::migration::phase::Phase;
+use crate::guest::phase::Phase;
 use crate::migration::precopy;
 use crate::tracer::Tracer;
 use crate::tracer::body::Body;

@@ -8,9 +8,10 @@ use sys::ptrace::SignalFields;
 use sys::ptrace::SignalInfo;
 use sys::refused_instruction::Code;
 
-use crate::guest::{HostTid, Process, Thread};
-use crate::migration::phase::Phase;
-use crate::tracer::inbox::Decision;
+use crate::guest::phase::Phase;
+use crate::guest::{Process, Thread};
+use crate::host_tid::HostTid;
+use crate::inbox::Decision;
 use crate::tracer::resume::Resume;
 use crate::tracer::{Result, Tracer};
 

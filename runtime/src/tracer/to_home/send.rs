@@ -13,11 +13,12 @@ use reasons::Reason;
 use sys::thread::lock;
 
 use super::capture::capture;
-use crate::guest::{HostTid, Process, Thread};
-use crate::migration::phase::Phase;
+use crate::guest::phase::Phase;
+use crate::guest::{Process, Thread};
+use crate::host_tid::HostTid;
+use crate::inbox::Order;
 use crate::supervisor::Supervisor;
 use crate::tracer::Tracer;
-use crate::tracer::inbox::Order;
 
 impl Tracer {
     /// Captures and sends one stopped process, or all that share memory. All resume if one cannot

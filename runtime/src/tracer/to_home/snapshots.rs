@@ -10,7 +10,7 @@ use image::schema::{PAGE_BYTES, PageRun};
 use protocol::messages::control::Before;
 use sys::userfault::watches_writes;
 
-use crate::guest::HostTid;
+use crate::host_tid::HostTid;
 use crate::tracer::body::Body;
 
 /// Smaller mappings are not tracked, nor are those of files and the stack. Their pages are compared instead.

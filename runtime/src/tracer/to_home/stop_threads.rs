@@ -10,10 +10,9 @@ use protocol::messages::control::{Before, Intent, ToHome};
 use reasons::Reason;
 use sys::processor::xsave_components;
 
+use crate::guest::phase::Phase;
 use crate::guest::{Process, Thread};
-use crate::migration::phase::Phase;
-use crate::signals;
-use crate::signals::Sets;
+use crate::signals::{self, Sets};
 use crate::tracer::body::Body;
 use crate::tracer::signal_delivery::undo_early_interruption;
 use crate::tracer::{Result, Tracer};

@@ -1,5 +1,7 @@
 //! The [`vfs::Client`] of this host behind its lock, and the two numbers that order other lanes against its own.
 
+pub(crate) mod news;
+
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::SeqCst};
 use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -11,8 +13,8 @@ use vfs::Client;
 use vfs::client::{Backlog, Chores, Options};
 use vfs::messages::Update;
 
-use crate::forwarding::round_trip;
 use crate::lock_order::LOG;
+use crate::round_trip;
 
 /// Time after which home learns of a [`Backlog`], besides one RTT. Each flush wakes home and a deputy, so for a private one it doubles
 /// while guests keep busy.

@@ -16,7 +16,7 @@ use sys::page_map::{self, Region};
 use sys::userfault::{WriteWatch, watches_writes};
 
 use super::Object;
-use crate::guest::HostTid;
+use crate::host_tid::HostTid;
 
 /// Length up to which an object is compared whole: that takes no longer than to ask who has written it.
 const WHOLE_BYTES_MAX: u64 = 64 << 10;

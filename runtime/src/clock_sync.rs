@@ -1,4 +1,6 @@
-//! Measures [home's clocks](super::home_clocks) before a body is made.
+//! Measures [home's clocks](home_clocks) before a body is made.
+
+mod home_clocks;
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -7,9 +9,9 @@ use image::process_state::clocks::Clocks;
 use protocol::LaneError;
 use sys::thread::lock;
 
-use super::home_clocks::HomeClocks;
-use crate::forwarding::client::CallLane;
-use crate::forwarding::lanes::Lanes;
+use crate::lanes::Lanes;
+use crate::lanes::client::CallLane;
+use home_clocks::HomeClocks;
 
 /// Uncertainty that is good enough, beyond the link's round trip.
 const DOUBT_MAX: Duration = Duration::from_micros(300);

@@ -17,7 +17,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Instant, UNIX_EPOCH};
 
 use image::capture::maps;
-use image::process_state::mapped_files::LocalFiles;
+use image::process_state::mapped_files::{FileIdentity, LocalFiles};
 use image::process_state::shared_memory;
 use image::schema::{READ_ONLY, segment_of};
 use paging::comparison_budget::Budget;
@@ -27,9 +27,8 @@ use protocol::messages::shared_objects::{Changes, FromHome, FromHost, is_watchab
 use sys::thread::{Ranked, lock};
 use sys::userfault::{WriteWatch, watches_writes};
 
-use crate::files::contents::shared_identity;
-use crate::guest::HostTid;
 use crate::home::Home;
+use crate::host_tid::HostTid;
 use crate::lock_order::OBJECTS;
 use writers::Writers;
 
@@ -109,6 +108,17 @@ struct Recent {
     object: u64,
     start: u64,
     end: u64,
+}
+
+/// Returns what a mapping shows of a shared file at home, whose content has no digest.
+pub(crate) fn shared_identity(path: String, device: (u32, u32), inode: u64) -> FileIdentity {
+    FileIdentity {
+        digest: [0; 32],
+        bytes: 0,
+        path,
+        device,
+        inode,
+    }
 }
 
 impl SharedObjects {

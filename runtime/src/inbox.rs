@@ -5,6 +5,8 @@ use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use image::Image;
+use image::interrupted_calls::Unfinished;
 use image::precopy::Areas;
 use image::process_state::memory_policy::Policy;
 use paging::precopy::Incoming;
@@ -14,11 +16,11 @@ use reasons::{HomeCall, Reason};
 use sys::ptrace::SignalInfo;
 use sys::ready::Bell;
 use sys::thread::lock;
+use sys::userfault::Userfault;
 
-use super::signal_delivery::Received;
-use super::to_host::Made;
-use crate::forwarding::client::CallLane;
-use crate::guest::{HostTid, Process, Task, Thread};
+use crate::guest::{Process, Task, Thread};
+use crate::host_tid::HostTid;
+use crate::lanes::client::CallLane;
 use crate::migration::arrival::Arrival;
 
 /// Whether a process migrates home.
@@ -45,6 +47,29 @@ pub(crate) enum Checked {
     TakesHomeNode,
     /// Migrate the process home: the host's kernel cannot keep such a policy.
     GoHome(HomeCall),
+}
+
+/// How a thread was notified of a signal that is pending at home.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Received {
+    /// The signal is about to be delivered.
+    Delivered(i32),
+    /// sigtimedwait has returned it.
+    Waited {
+        /// Where the signal's details go; 0: nowhere.
+        at: u64,
+        /// The rest of a call that the thread continues.
+        rest: Option<Unfinished>,
+    },
+}
+
+/// A body that has yet to run its first instruction.
+pub(crate) struct Made {
+    pub(crate) image: Image,
+    /// In the order of the image's.
+    pub(crate) threads: Vec<HostTid>,
+    /// Reports the faults on pages that come later.
+    pub(crate) userfault: Option<Userfault>,
 }
 
 /// A request to the tracer.
@@ -263,13 +288,13 @@ impl Inbox {
         decision.recv().unwrap_or(Decision::Remains(Reason::Ended))
     }
 
-    /// Takes all orders.
-    pub(super) fn take(&self) -> Vec<Order> {
+    /// Takes all orders. Only the tracer calls this.
+    pub(crate) fn take(&self) -> Vec<Order> {
         std::mem::take(&mut lock(&self.orders))
     }
 
     /// Waits for an order or a traced thread; at most for the `timeout`.
-    pub(super) fn wait(&self, timeout: Option<std::time::Duration>) {
+    pub(crate) fn wait(&self, timeout: Option<std::time::Duration>) {
         self.bell.wait(timeout);
     }
 }

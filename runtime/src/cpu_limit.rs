@@ -9,10 +9,10 @@ use nix::unistd::Pid;
 use protocol::messages::control::ToHome;
 use reasons::Reason;
 
-use super::RESERVE;
 use crate::background::STACK_BYTES;
+use crate::host_limits::RESERVE;
+use crate::inbox::Order;
 use crate::supervisor::Supervisor;
-use crate::tracer::inbox::Order;
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 /// Samples' worth of CPU time that a guest may still use until it has stopped.
@@ -20,7 +20,7 @@ const SAMPLES_TO_STOP: u32 = 30;
 
 /// Starts the thread that does so, if this node limits CPU time.
 pub(crate) fn watch(supervisor: &Arc<Supervisor>) -> std::io::Result<()> {
-    let Some(seconds) = supervisor.settings.limits.cpu_s else {
+    let Some(seconds) = supervisor.settings.limits.cpu_s() else {
         return Ok(());
     };
     let supervisor = Arc::clone(supervisor);

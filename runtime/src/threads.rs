@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex};
 
 use sys::thread::lock;
 
-use super::{HostTid, Thread};
+use crate::guest::{Process, Thread};
+use crate::host_tid::HostTid;
 
 /// The threads, by their ids on this node.
 #[derive(Default)]
@@ -29,7 +30,7 @@ impl Threads {
     }
 
     /// Returns their processes, by pid.
-    pub(crate) fn processes(&self) -> Vec<Arc<super::Process>> {
+    pub(crate) fn processes(&self) -> Vec<Arc<Process>> {
         let mut all = Vec::from_iter(self.all().iter().map(|thread| Arc::clone(&thread.process)));
         all.sort_unstable_by_key(|process| process.pid);
         all.dedup_by_key(|process| process.pid);

@@ -23,7 +23,7 @@ impl ProcessFiles {
     }
 
     /// Of a child, which inherits descriptors and filters.
-    pub(crate) fn fork(&self, table: TableId) -> ProcessFiles {
+    pub(super) fn fork(&self, table: TableId) -> ProcessFiles {
         ProcessFiles {
             table,
             has_high: self.has_high_descriptors().into(),

@@ -1,13 +1,15 @@
 //! The files that one thread maps. A body has no descriptors of its own, so it gets one for each mmap(2).
 
+mod unmapped;
+
 use std::fs::File;
 use std::sync::{Arc, Mutex, Weak};
 
 use image::process_state::mapped_files::{FileIdentity, LocalFiles};
 use sys::thread::lock;
 
-use super::unmapped::MappedData;
-use crate::guest::HostTid;
+use crate::host_tid::HostTid;
+use unmapped::MappedData;
 
 #[derive(Default)]
 pub(crate) struct ThreadMapping(Mutex<State>);
@@ -60,7 +62,7 @@ impl ThreadMapping {
     }
 
     /// Takes those of these files that thread `outer` has unmapped.
-    pub(super) fn take_unmapped(&self, files: &LocalFiles, outer: HostTid) -> Vec<FileIdentity> {
+    pub(crate) fn take_unmapped(&self, files: &LocalFiles, outer: HostTid) -> Vec<FileIdentity> {
         let mut state = lock(&self.0);
         match state.data.is_empty() {
             true => Vec::new(),

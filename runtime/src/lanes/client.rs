@@ -15,10 +15,9 @@ use syscalls::marshal::Marshalled;
 use vfs::client::{Scope, TableId};
 use vfs::messages::{Ask, Granted};
 
-use crate::call::latency::Stopwatch;
-use crate::forwarding::fences::Fences;
-use crate::forwarding::round_trip;
-use crate::migration::home_clocks::RoundTrip;
+use super::fences::Fences;
+use crate::latency::Stopwatch;
+use crate::round_trip;
 pub(crate) use files::Described;
 
 /// One lane.
@@ -43,6 +42,17 @@ pub(crate) struct Answer<'a> {
     pub(crate) flags: ResultFlags,
     /// Data that the call has written.
     pub(crate) data: &'a [u8],
+}
+
+/// One question about home's clocks.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RoundTrip {
+    /// This node's clocks when the question was sent.
+    pub(crate) sent: Clocks,
+    /// Home's clocks in between.
+    pub(crate) home: Clocks,
+    /// This node's clocks when the answer had arrived.
+    pub(crate) received: Clocks,
 }
 
 impl CallLane {

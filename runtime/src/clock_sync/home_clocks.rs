@@ -8,20 +8,11 @@ use std::time::Duration;
 
 use image::process_state::clocks::Clocks;
 
+use crate::lanes::client::RoundTrip;
+
 /// Most that two clocks may drift apart in a given time: one ten-thousandth. Quartz is better than
 /// that. A clock that is being corrected may be worse, which the next round trip shows.
 const DRIFT_DIVISOR: i64 = 10_000;
-
-/// One question about home's clocks.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct RoundTrip {
-    /// This node's clocks when the question was sent.
-    pub(crate) sent: Clocks,
-    /// Home's clocks in between.
-    pub(crate) home: Clocks,
-    /// This node's clocks when the answer had arrived.
-    pub(crate) received: Clocks,
-}
 
 /// Bounds, in nanoseconds, of how far one clock of home is ahead of this node's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,13 +55,13 @@ impl Bounds {
 
 /// Measurements of home's clocks.
 #[derive(Debug, Default)]
-pub(crate) struct HomeClocks {
+pub(super) struct HomeClocks {
     /// Bounds for CLOCK_MONOTONIC and CLOCK_BOOTTIME.
     bounds: Option<[Bounds; 2]>,
 }
 
 impl HomeClocks {
-    pub(crate) fn learn(&mut self, trip: &RoundTrip) {
+    pub(super) fn learn(&mut self, trip: &RoundTrip) {
         let RoundTrip {
             sent,
             home,
@@ -89,7 +80,7 @@ impl HomeClocks {
     }
 
     /// Width of the bounds at time `now` of this node. `None`: home has not answered yet.
-    pub(crate) fn doubt(&self, now: Clocks) -> Option<Duration> {
+    pub(super) fn doubt(&self, now: Clocks) -> Option<Duration> {
         let [monotonic, _] = self.bounds.as_ref()?;
         let drift = now.monotonic_ns.saturating_sub(monotonic.at).max(0) / DRIFT_DIVISOR;
         let ns = monotonic
@@ -102,7 +93,7 @@ impl HomeClocks {
     /// Returns how far the clocks of new bodies are to be ahead of this node's. `current` is the
     /// value of earlier bodies, which is kept as long as it lies within the bounds. `None`: home has
     /// not answered yet.
-    pub(crate) fn ahead(&self, current: Clocks) -> Option<Clocks> {
+    pub(super) fn ahead(&self, current: Clocks) -> Option<Clocks> {
         let [monotonic, boottime] = self.bounds?;
         Some(Clocks {
             monotonic_ns: monotonic.choose(current.monotonic_ns),

@@ -10,7 +10,7 @@ use std::os::fd::AsFd;
 use image::capture::maps;
 use image::process_state::mapped_files::{FileIdentity, LocalFiles};
 
-use crate::guest::HostTid;
+use crate::host_tid::HostTid;
 
 /// Most files that are checked.
 const FILES_MAX: usize = 16;
@@ -20,7 +20,7 @@ const SYSTEM: [&str; 3] = ["/usr/", "/etc/", "/lib"];
 
 /// The data files that a thread has mapped.
 #[derive(Debug, Default)]
-pub(crate) struct MappedData {
+pub(super) struct MappedData {
     /// Each with the address and the local inode of a mapping, once that was found.
     files: Vec<(FileIdentity, Option<(u64, u64)>)>,
     /// `/proc/PID/maps`.
@@ -31,7 +31,7 @@ pub(crate) struct MappedData {
 
 impl MappedData {
     /// Records that the thread is about to map a copy of `file`, with these `flags` of mmap(2).
-    pub(crate) fn note(&mut self, file: &FileIdentity, flags: i32) {
+    pub(super) fn note(&mut self, file: &FileIdentity, flags: i32) {
         // ld.so sets this flag.
         let is_data = flags & libc::MAP_DENYWRITE == 0
             && !SYSTEM.iter().any(|folder| file.path.starts_with(folder));
@@ -44,12 +44,12 @@ impl MappedData {
         }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.files.is_empty()
     }
 
     /// Removes and returns the files that process `outer` has unmapped.
-    pub(crate) fn take_unmapped(
+    pub(super) fn take_unmapped(
         &mut self,
         local: &LocalFiles,
         outer: HostTid,

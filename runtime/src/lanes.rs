@@ -1,18 +1,21 @@
 //! Makes the lanes of guests' threads, and keeps some for the next births.
 
+pub(crate) mod client;
+mod fences;
+
 use std::sync::{Arc, Mutex};
 use std::thread::Builder;
 
 use protocol::LaneError;
 use sys::thread::lock;
 
-use super::client::CallLane;
-use super::fences::Fences;
-use super::round_trip;
 use crate::background::STACK_BYTES;
-use crate::files::delegations::Delegations;
-use crate::files::shared_objects::SharedObjects;
+use crate::delegations::Delegations;
 use crate::home::Home;
+use crate::round_trip;
+use crate::shared_objects::SharedObjects;
+use client::CallLane;
+use fences::Fences;
 
 /// Most unbound lanes that are kept, and the same if home is far.
 const SPARE_MAX: usize = 4;

@@ -1,4 +1,4 @@
-//! The three threads behind a host's [delegations](super::delegations): one receives updates, one flushes what no
+//! The three threads behind a host's [delegations](crate::delegations): one receives updates, one flushes what no
 //! request has taken along, and one prefetches content.
 
 use std::io;
@@ -10,8 +10,8 @@ use sys::thread::spawn;
 use vfs::client::Source;
 
 use crate::background::STACK_BYTES;
+use crate::inbox::Order;
 use crate::supervisor::Supervisor;
-use crate::tracer::inbox::Order;
 
 /// Most batches whose prefetches wait. Further ones are dropped, which only costs time.
 const PREFETCHES_MAX: usize = 1024;

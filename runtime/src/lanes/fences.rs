@@ -6,17 +6,17 @@ use protocol::messages::fixed::Number;
 use protocol::{Fixed, Frame, Kind, LaneError, Sender};
 use vfs::client::{Fence, Scope, TableId};
 
-use crate::files::delegations::Delegations;
-use crate::files::shared_objects::SharedObjects;
+use crate::delegations::Delegations;
+use crate::shared_objects::SharedObjects;
 
 /// What one lane has told home to wait for.
-pub(crate) struct Fences {
+pub(super) struct Fences {
     objects: Arc<SharedObjects>,
     /// After how many messages about shared objects the next frame follows.
     objects_told: u64,
     delegations: Arc<Delegations>,
     /// The descriptor table of the lane's thread.
-    pub(crate) table: TableId,
+    pub(super) table: TableId,
     /// After which entry of the log the next frame follows. `None`: the lane is bound to no thread.
     log_told: Option<u64>,
     /// What the last request has followed.
@@ -24,7 +24,7 @@ pub(crate) struct Fences {
 }
 
 impl Fences {
-    pub(crate) fn new(objects: &Arc<SharedObjects>, delegations: &Arc<Delegations>) -> Fences {
+    pub(super) fn new(objects: &Arc<SharedObjects>, delegations: &Arc<Delegations>) -> Fences {
         Fences {
             objects: Arc::clone(objects),
             objects_told: 0,
@@ -36,12 +36,12 @@ impl Fences {
     }
 
     /// The lane gets another thread.
-    pub(crate) fn bind(&mut self) {
+    pub(super) fn bind(&mut self) {
         (self.table, self.log_told, self.followed) = (0, Some(0), Fence::default());
     }
 
     /// Sends the log with the changes of the thread's table, and has home apply it before the next frame of `sender`.
-    pub(crate) fn put_after_log(&mut self, sender: &mut Sender, scope: Scope) {
+    pub(super) fn put_after_log(&mut self, sender: &mut Sender, scope: Scope) {
         let (table, Some(told)) = (self.table, self.log_told) else {
             return;
         };
@@ -60,7 +60,7 @@ impl Fences {
     }
 
     /// Has home receive `told` messages about shared objects before the next frame of `sender`.
-    pub(crate) fn put_after_changes(
+    pub(super) fn put_after_changes(
         &mut self,
         told: u64,
         sender: &mut Sender,
@@ -73,7 +73,7 @@ impl Fences {
     }
 
     /// Waits for what `fence`, a frame of home, puts before the next answer.
-    pub(crate) fn wait(&self, fence: &Frame<'_>) -> Result<(), LaneError> {
+    pub(super) fn wait(&self, fence: &Frame<'_>) -> Result<(), LaneError> {
         match fence.kind {
             Kind::After => self.delegations.await_updates(fence.request),
             _ => self
@@ -84,7 +84,7 @@ impl Fences {
     }
 
     /// An answer has arrived.
-    pub(crate) fn answered(&self) {
+    pub(super) fn answered(&self) {
         self.delegations
             .with(|client| client.confirm(self.table, self.followed));
     }

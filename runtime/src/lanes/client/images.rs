@@ -11,7 +11,7 @@ use protocol::{Fixed, Kind, LaneError};
 use reasons::Reason;
 
 use super::CallLane;
-use crate::guest::HostTid;
+use crate::host_tid::HostTid;
 
 /// Most bytes for which memory is reserved before they arrive.
 const RESERVED_BYTES_MAX: u64 = 1 << 30;
