@@ -14,10 +14,8 @@ use syscalls::marshal::Marshalled;
 use syscalls::memory::GuestMemory;
 use zerocopy::IntoBytes;
 
-use crate::call::trace;
-use crate::guest::Thread;
 use crate::guest_memory::BodyMemory;
-use crate::latency::Outcome;
+use crate::guest_memory::process::Inheritance;
 use crate::own_calls::CLONE;
 
 const CLONE_PIDFD: u64 = libc::CLONE_PIDFD as u64;
@@ -217,6 +215,15 @@ impl Birth {
         self.shares_memory() && self.flags & libc::CLONE_VFORK as u64 != 0
     }
 
+    /// How the child gets the memory of its parent.
+    pub(crate) fn inheritance(&self) -> Inheritance {
+        match self.shares_memory() {
+            true if self.is_vfork() => Inheritance::Borrowed,
+            true => Inheritance::Shared,
+            false => Inheritance::Copied,
+        }
+    }
+
     /// Addresses that the kernel uses for the child: its stack, and the words for its id. Unused ones are zero.
     pub(crate) fn addresses(&self) -> [u64; 3] {
         let with = |flags: i32, at: u64| {
@@ -271,13 +278,6 @@ impl Birth {
         regs.r8 = self.tls;
     }
 
-    /// Records home's answer: a pid, or -errno.
-    pub(crate) fn answered(&self, thread: &Thread, result: i64) {
-        let args = self.registers;
-        let outcome = Outcome::Result(result);
-        trace::call(thread, self.nr, &args, outcome, self.started);
-    }
-
     /// Restores the place in the program of a thread that the call has ended for.
     pub(crate) fn put_behind(&self, regs: &mut Registers) {
         regs.rip = self.behind;
@@ -286,6 +286,16 @@ impl Birth {
     /// Number of the call that the guest made.
     pub(crate) fn nr(&self) -> u64 {
         self.nr.into()
+    }
+
+    /// Arguments of that call.
+    pub(crate) fn arguments(&self) -> &[u64; 6] {
+        &self.registers
+    }
+
+    /// When the call was made, if calls are timed.
+    pub(crate) fn started(&self) -> Option<Instant> {
+        self.started
     }
 
     /// Restores the registers of a thread that has returned from the call.

@@ -3,7 +3,7 @@
 //! | stage | does | details |
 //! |---|---|---|
 //! | [`decode`] | finds the call's row in the table. If a move has interrupted the call, only its rest is made | [`Resumed`] |
-//! | [`answer_here`] | answers without home: from the cache of files, or from the buffer of a pipe | [`files::answers`], [`pipes::calls`] |
+//! | [`answer_here`] | answers without home: from the cache of files, or from the buffer of a pipe | [`answers::files`], [`answers::pipes`] |
 //! | [`forward`] | runs the call's handler. Most calls have none, and are sent home as their row describes them | [`handlers`], [`Worker::forward`] |
 //! | [`complete`] | gives the thread its result, and remembers the rest of a call that is interrupted | [`Resumed`] |
 //!
@@ -18,17 +18,17 @@ use sys::errno::ERESTARTNOINTR;
 use sys::seccomp::{NOWHERE, Notification};
 use syscalls::{descriptors, row};
 
+use crate::answers::{self, Miss};
 use crate::call::responder::Responder;
 use crate::call::{Syscall, Verdict, trace};
-use crate::files::answers::Miss;
 use crate::forwarding::resumed::Resumed;
 use crate::forwarding::worker::Worker;
 use crate::guest::{Task, Thread};
+use crate::handlers;
 use crate::host_tid::HostTid;
 use crate::latency::Outcome;
 use crate::supervisor::Supervisor;
 use crate::workers::Serve;
-use crate::{files, handlers, pipes};
 
 /// Returns what makes a new worker of a listener.
 pub(crate) fn workers(supervisor: &Arc<Supervisor>) -> Box<dyn Fn() -> Serve + Send + Sync> {
@@ -107,9 +107,9 @@ fn answer_here(worker: &mut Worker, call: Syscall) -> Result<Verdict, Miss> {
     if i64::from(call.row.nr) != libc::SYS_mmap {
         worker.supervisor.files.report_unmapped(call.thread);
     }
-    let result = match pipes::calls::answer(worker, call) {
+    let result = match answers::pipes::answer(worker, call) {
         Some(outcome) => outcome?,
-        None => files::answers::answer(worker, call.thread, call.row, call.args)?,
+        None => answers::files::answer(worker, call.thread, call.row, call.args)?,
     };
     Ok(Verdict::Answer(result))
 }
@@ -118,7 +118,7 @@ fn answer_here(worker: &mut Worker, call: Syscall) -> Result<Verdict, Miss> {
 fn forward(worker: &mut Worker, call: Syscall, miss: Miss) -> Verdict {
     let (thread, row, args) = (call.thread, call.row, call.args);
     let done = miss.done;
-    files::answers::around_forwarded(worker, thread, (row, args), miss, |worker| match done {
+    answers::files::around_forwarded(worker, thread, (row, args), miss, |worker| match done {
         0 => handlers::handle(worker, call),
         _ => worker.forward_rest(thread, row, args, done),
     })

@@ -1,6 +1,5 @@
 //! Files of guests on this host: their delegations, and the content of mapped files.
 
-pub(crate) mod answers;
 mod cache_writer;
 pub(crate) mod contents;
 mod download;
@@ -267,7 +266,7 @@ impl Files {
     }
 
     /// Lets the next request of any guest see the calls of all others.
-    fn catch_up_all(&self) {
+    pub(crate) fn catch_up_all(&self) {
         self.catch_up();
         self.delegations.with(Client::barrier);
     }

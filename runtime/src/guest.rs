@@ -28,8 +28,8 @@ use crate::host_tid::HostTid;
 use crate::lanes::client::CallLane;
 use crate::lock_order::LINK;
 use crate::pipes::Shortcuts;
-use crate::pipes::calls::ThreadPipes;
-use crate::signals::{self, ProcessSignals};
+use crate::pipes::thread::ThreadPipes;
+use crate::signals::ProcessSignals;
 use crate::workers::Pool;
 pub(crate) use cpu_time::ProcessCpuTime;
 use current_call::CurrentCall;
@@ -103,7 +103,7 @@ impl Process {
             outer,
             pool: Arc::clone(&self.pool),
             signals: self.signals.fork(birth.clears_handlers()),
-            memory: self.memory.fork(birth),
+            memory: self.memory.fork(birth.inheritance()),
             files: self.files.fork(table),
             migration: ProcessMigration::default(),
             shortcuts: Shortcuts::default(),
@@ -139,7 +139,9 @@ impl Process {
         if flags.contains(ResultFlags::HIGH_DESCRIPTORS) {
             self.files.note_high_descriptors();
         }
-        signals::await_sent(self, last_signal, flags.contains(ResultFlags::MORE_SIGNALS));
+        let has_more = flags.contains(ResultFlags::MORE_SIGNALS);
+        self.signals
+            .await_sent(self.outer, last_signal, has_more, || self.is_leaving());
     }
 
     /// Ends the waits of its calls on this host: a signal has been sent into the body, or the process is about to migrate.

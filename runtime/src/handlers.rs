@@ -22,7 +22,7 @@ mod map_query;
 pub(crate) mod memory_policy;
 mod mlock;
 mod mmap;
-pub(crate) mod mmsg;
+mod mmsg;
 mod move_pages;
 pub(crate) mod paged_memory;
 mod personality;

@@ -8,11 +8,11 @@ use protocol::Receiver;
 use protocol::messages::control::{self, BodyId, ToHost};
 use reasons::Reason;
 
+use crate::arrival::Arrival;
 use crate::background::STACK_BYTES;
 use crate::delegations::news;
 use crate::inbox::Order;
-use crate::migration::arrival::Arrival;
-use crate::migration::{files, precopy, templates};
+use crate::migration::{files, images, precopy, templates};
 use crate::supervisor::Supervisor;
 
 /// Starts the thread that receives them, until home is lost.
@@ -67,7 +67,7 @@ fn place(supervisor: &Arc<Supervisor>, body: BodyId) {
                 link.ask_for_image(takes_later)
             });
         let arrived = compared.and_then(|(link, seen)| {
-            let arrival = Arrival::receive(&own, link)?;
+            let arrival = images::receive(&own, link)?;
             Ok(Arrival { seen, ..arrival })
         });
         match arrived {

@@ -18,10 +18,10 @@ use sys::ready::Bell;
 use sys::thread::lock;
 use sys::userfault::Userfault;
 
+use crate::arrival::Arrival;
 use crate::guest::{Process, Task, Thread};
 use crate::host_tid::HostTid;
 use crate::lanes::client::CallLane;
-use crate::migration::arrival::Arrival;
 
 /// Whether a process migrates home.
 pub(crate) enum Decision {

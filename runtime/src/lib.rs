@@ -29,6 +29,8 @@
 //! | `lock_order.rs` | order of the locks that nest |
 //! | `background.rs` | threads that wait for home on behalf of the tracer |
 
+mod answers;
+mod arrival;
 mod background;
 mod call;
 mod clock_sync;
@@ -57,6 +59,7 @@ mod migration;
 mod nobody;
 mod oom_kills;
 mod own_calls;
+mod pipe_keeper;
 mod pipes;
 mod processor;
 mod procfs;
@@ -64,8 +67,10 @@ mod round_trip;
 mod settings;
 mod shared_memory;
 mod shared_objects;
+mod signalling;
 mod signals;
 mod supervisor;
+mod templates;
 mod threads;
 mod tracer;
 mod workers;
@@ -148,7 +153,7 @@ fn run() -> anyhow::Result<()> {
     closing::watch(&supervisor)?;
     cpu_limit::watch(&supervisor)?;
     if setup.hosting.is_some() {
-        signals::interrupts::report(&supervisor.threads, &supervisor.home)?;
+        signalling::interrupts::report(&supervisor.threads, &supervisor.home)?;
     }
     procfs::start(&supervisor)?;
     delegation_threads::start(&supervisor)?;

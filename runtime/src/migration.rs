@@ -1,7 +1,7 @@
 //! Processes and pages on the wire, in both directions.
 
-pub(crate) mod arrival;
 pub(crate) mod files;
+pub(crate) mod images;
 pub(crate) mod postcopy;
 pub(crate) mod precopy;
 pub(crate) mod templates;

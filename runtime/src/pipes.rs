@@ -3,12 +3,14 @@
 //! The pipe itself stays at home. While it has a [`shortcut`] it is empty there, and plain reads and writes use a
 //! buffer here. Anything else that could show this ends the shortcut first: the content goes back, and home's kernel
 //! makes the call. So end of file, SIGPIPE, poll and interrupted calls are never imitated.
+//!
+//! This module has the state. [`pipe_keeper`](crate::pipe_keeper) begins and ends a shortcut, and
+//! [`answers::pipes`](crate::answers::pipes) leads calls through it.
 
-pub(crate) mod calls;
-mod keeper;
 mod reads;
-mod shortcut;
-mod transfer;
+pub(crate) mod shortcut;
+pub(crate) mod thread;
+pub(crate) mod transfer;
 
 use std::sync::{Arc, Mutex};
 
@@ -24,7 +26,7 @@ pub(crate) struct Shortcuts(Mutex<Vec<Arc<Shortcut>>>);
 
 impl Shortcuts {
     /// Adds one, unless its pipe has one already or there are too many. Returns whether it was added.
-    fn add(&self, new: &Arc<Shortcut>) -> bool {
+    pub(crate) fn add(&self, new: &Arc<Shortcut>) -> bool {
         let mut all = lock(&self.0);
         let is_added =
             all.len() < SHORTCUTS_MAX && all.iter().all(|known| known.inode != new.inode);
@@ -32,7 +34,7 @@ impl Shortcuts {
         is_added
     }
 
-    fn remove(&self, old: &Arc<Shortcut>) {
+    pub(crate) fn remove(&self, old: &Arc<Shortcut>) {
         lock(&self.0).retain(|known| !Arc::ptr_eq(known, old));
     }
 

@@ -1,21 +1,15 @@
-//! Signals into the body.
+//! The state of a process's signals: dispositions, the details of pending ones, and their order against results.
 //!
-//! All signals for a guest arrive at its deputy, and home passes them on. The runtime [sends](inject) a plain
-//! signal into the body. At its delivery the tracer puts the original details in place. A signal
-//! does not wake a thread that waits in a forwarded call, so that call is [interrupted](due) at home.
+//! [`signalling`](crate::signalling) sends signals into the body.
 
 mod dispositions;
-mod due;
-mod held;
 mod incoming;
-mod inject;
-pub(crate) mod interrupts;
 mod order;
-pub(crate) mod pending;
+mod pending;
 mod receivers;
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::{Mutex, MutexGuard};
 
 use image::Image;
 use image::schema::PendingSignal;
@@ -23,16 +17,13 @@ use sys::ptrace::{SignalFields, SignalInfo};
 use sys::thread::lock;
 
 use crate::host_tid::HostTid;
-use crate::threads::Threads;
 use dispositions::Dispositions;
 pub(crate) use dispositions::{Disposition, ends};
-pub(crate) use due::{interrupt_if_due, is_due, is_sent_and_due, poll_arrivals};
-pub(crate) use held::{take_at_home, take_pending};
 use incoming::Queue;
-pub(crate) use incoming::{Incoming, Sent, info_of_kill, is_from_outside, is_limited, is_plain};
-pub(crate) use inject::{inject, inject_from_home, prepare_exit};
+pub(crate) use incoming::{
+    FIRST_QUEUED, Incoming, Sent, info_of_kill, is_from_outside, is_limited, is_plain,
+};
 use order::Wakeups;
-pub(crate) use order::await_sent;
 pub(crate) use pending::{Sets, bit, blocked, sets};
 use receivers::Receivers;
 
@@ -143,6 +134,11 @@ impl ProcessSignals {
         self.arrivals.load(SeqCst)
     }
 
+    /// Counts a signal that is about to be sent into the body.
+    pub(crate) fn count_arrival(&self) {
+        self.arrivals.fetch_add(1, SeqCst);
+    }
+
     /// The signals that stay pending at home until the body takes them.
     pub(crate) fn held(&self) -> u64 {
         self.held.load(SeqCst)
@@ -158,7 +154,7 @@ impl ProcessSignals {
     }
 
     /// Whether the runtime has sent `signal`, and the body has not taken it yet.
-    fn is_sent(&self, signal: i32) -> bool {
+    pub(crate) fn is_sent(&self, signal: i32) -> bool {
         self.holds(signal) || lock(&self.incoming).has(signal)
     }
 
@@ -177,18 +173,35 @@ impl ProcessSignals {
         Some(lock(&self.incoming).take(tid, signal)?.info)
     }
 
+    /// Takes all instances of `signal` that thread `tid` could receive.
+    pub(crate) fn take_instances(&self, tid: i32, signal: i32) -> Vec<Incoming> {
+        let mut incoming = lock(&self.incoming);
+        std::iter::from_fn(|| incoming.take(tid, signal)).collect()
+    }
+
+    /// Whether the body has yet to receive a signal whose details are kept.
+    pub(crate) fn has_undelivered(&self) -> bool {
+        lock(&self.incoming).len() > 0
+    }
+
     /// Takes the details of all signals that the body has not received.
     pub(crate) fn take_undelivered(&self) -> Vec<SignalInfo> {
         lock(&self.incoming).take_all()
     }
 
-    /// Forgets the details of those signals of `set` that are not pending in process `pid` any more. Call
-    /// only from the thread that sends signals into bodies, so that none is in transit.
-    pub(crate) fn forget_taken(&self, threads: &Threads, pid: i32, set: u64) {
-        let threads = threads.of(pid);
-        let pending = threads.iter().filter_map(|thread| sets(thread.outer));
-        let waiting = pending.fold(0, |all, sets| all | sets.pending);
-        lock(&self.incoming).forget_signals(set & !waiting);
+    /// Forgets the details of the signals in `set`.
+    pub(crate) fn forget_details(&self, set: u64) {
+        lock(&self.incoming).forget_signals(set);
+    }
+
+    /// Forgets the details of the last signal, which could not be sent.
+    pub(crate) fn forget_last_details(&self) {
+        lock(&self.incoming).forget_last();
+    }
+
+    /// Locks the threads as receivers of signals.
+    pub(crate) fn receivers(&self) -> MutexGuard<'_, Receivers> {
+        lock(&self.receivers)
     }
 
     /// Whether thread `outer` has called exit(2), and is not reaped yet.

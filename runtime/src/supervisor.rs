@@ -19,12 +19,12 @@ use crate::files::Files;
 use crate::home::Home;
 use crate::inbox::Inbox;
 use crate::lanes::Lanes;
-use crate::migration::templates::Templates;
 use crate::pipes::Shortcuts;
 use crate::processor::Processor;
 use crate::settings::Settings;
 use crate::shared_memory::SharedMemory;
 use crate::signals::SenderUid;
+use crate::templates::Templates;
 use crate::threads::Threads;
 
 pub(crate) struct Supervisor {

@@ -11,7 +11,6 @@ use sys::vm;
 
 use super::spaces::Apart;
 use super::{Asked, Coherence, State};
-use crate::guest::Process;
 use crate::host_tid::HostTid;
 
 /// Reason why a page cannot be had.
@@ -32,13 +31,13 @@ pub(crate) enum Then {
 }
 
 impl Coherence {
-    /// Waits until this host has the page at `spot`, which stays as long as the result lives. The wait of
-    /// a `restartable` call ends when that process is recalled.
+    /// Waits until this host has the page at `spot`, which stays as long as the result lives. A restartable
+    /// call passes `is_leaving`, which ends the wait when its process is recalled.
     fn hold(
         &self,
         spot: Spot,
         access: Access,
-        restartable: Option<&Process>,
+        is_leaving: Option<&dyn Fn() -> bool>,
     ) -> Result<MutexGuard<'_, State>, Absent> {
         let (mut state, page) = (lock(&self.state), spot.offset / PAGE_BYTES);
         loop {
@@ -50,10 +49,10 @@ impl Coherence {
             if object.held.access(page) >= Some(access) {
                 return Ok(state);
             }
-            if object.is_closed || restartable.is_some_and(Process::is_leaving) {
+            if object.is_closed || is_leaving.is_some_and(|is_leaving| is_leaving()) {
                 return Err(Absent::Closed);
             }
-            if self.has_snapshots && restartable.is_none() {
+            if self.has_snapshots && is_leaving.is_none() {
                 state
                     .lane
                     .send(&protocol::messages::coherence::FromHost::Blocked, &[]);
@@ -63,15 +62,16 @@ impl Coherence {
         }
     }
 
-    /// Lets `decide` read a futex of `process`, and with [`Access::Write`] change it atomically.
+    /// Lets `decide` read a futex, and with [`Access::Write`] change it atomically. `is_leaving` is as in [`hold`](Self::hold).
+    /// Home's answer to a [question](Then::Ask) calls `wake`.
     pub(crate) fn with_word(
         &self,
-        process: &Arc<Process>,
         (word, access): (Spot, Access),
-        can_restart: bool,
+        is_leaving: Option<&dyn Fn() -> bool>,
+        wake: impl FnOnce() + Send + 'static,
         decide: impl FnOnce(&mut u32) -> Then,
     ) -> Result<Asked, Absent> {
-        let mut state = self.hold(word, access, can_restart.then_some(process))?;
+        let mut state = self.hold(word, access, is_leaving)?;
         let page = word.offset / PAGE_BYTES;
         if access == Access::Write {
             state
@@ -95,14 +95,7 @@ impl Coherence {
                 answer: Arc::new((result, Vec::new()).into()),
             },
             Then::Ask(question) => {
-                let waiter = Arc::downgrade(process);
-                let asked = state.ask(question, &[], move || {
-                    drop(
-                        waiter
-                            .upgrade()
-                            .inspect(|process| process.signals.wakeups.wake()),
-                    )
-                });
+                let asked = state.ask(question, &[], wake);
                 // The guest has had its turn with the page.
                 if let Some(object) = state.objects.get_mut(&word.object) {
                     object.fresh.remove(&page);

@@ -7,11 +7,11 @@ use syscalls::{Pieces, pieces};
 
 use super::continuation::{Continuation, Facts, Reply, Step, Transfer};
 use super::socket_timeout::{self, Limited};
-use super::terminal_signals;
 use super::worker::{Request, Worker};
+use super::{pipe_reads, terminal_signals};
 use crate::call::Verdict;
 use crate::guest::Thread;
-use crate::{pipes, signals};
+use crate::signalling;
 
 impl Worker {
     /// Forwards a call as the table describes it.
@@ -23,7 +23,7 @@ impl Worker {
                 .run(continuation, Step::Send)
         });
         if let Verdict::Answer(result) = verdict {
-            pipes::calls::count_read(self, thread, (row, args), result);
+            pipe_reads::count(self, thread, (row, args), result);
         }
         verdict
     }
@@ -207,7 +207,7 @@ impl Facts for Sending<'_> {
     }
 
     fn has_signal(&mut self) -> bool {
-        signals::is_due(self.thread, None)
+        signalling::is_due(self.thread, None)
     }
 
     fn minds_terminal(&mut self) -> bool {

@@ -14,11 +14,11 @@ use sys::seccomp::Notification;
 
 use super::continuation::{Continuation, Progress};
 use super::forward::receives_all;
+use super::partial_message::complete_last;
 use super::socket_timeout::{self, Limited};
 use super::worker::Worker;
 use crate::call::Verdict;
 use crate::guest::Thread;
-use crate::handlers::mmsg;
 
 /// A notified call, with what it has done before and what must be known if it is interrupted.
 pub(crate) struct Resumed {
@@ -180,6 +180,6 @@ fn can_transfer_rest(
     }
     match receives_all(thread, nr, args) {
         true => worker.can_receive_more(thread, nr, args),
-        false => mmsg::complete_last(worker, thread, nr, args, done),
+        false => complete_last(worker, thread, nr, args, done),
     }
 }

@@ -20,7 +20,7 @@ use crate::call::Verdict;
 use crate::guest::{TemporaryMask, Thread};
 use crate::inbox::Decision;
 use crate::lanes::client::CallLane;
-use crate::signals;
+use crate::signalling;
 use crate::supervisor::Supervisor;
 
 const EINTR: i64 = -(libc::EINTR as i64);
@@ -165,8 +165,8 @@ impl Worker {
             link.ask(ask)?;
         }
         link.send_call(request.kind, &self.marshalled)?;
-        if is_interruptible && signals::poll_arrivals(thread, request.mask) {
-            signals::interrupt_if_due(&supervisor.home, thread);
+        if is_interruptible && signalling::poll_arrivals(thread, request.mask) {
+            signalling::interrupt_if_due(&supervisor.home, thread);
         }
 
         link.await_answer()?;
@@ -228,9 +228,9 @@ impl Worker {
 fn is_unseen(result: i64, thread: &Thread, request: &Request<'_>, is_interruptible: bool) -> bool {
     let is_restart = RESTARTS.contains(&result);
     let has_signal = || match request.mask {
-        None => signals::is_sent_and_due(thread),
+        None => signalling::is_sent_and_due(thread),
         // Such a call stops its thread in any case.
-        Some(_) => signals::is_due(thread, request.mask),
+        Some(_) => signalling::is_due(thread, request.mask),
     };
     is_restart && !is_interruptible || (is_restart || result == EINTR) && !has_signal()
 }

@@ -19,7 +19,6 @@ use sys::thread::lock;
 use super::page_stage::Pages;
 use super::sharing::Sharing;
 use super::{BodyMemory, MemoryFiles};
-use crate::clone::Birth;
 use crate::coherence::Coherence;
 use crate::coherence::spaces::Apart;
 use crate::host_tid::HostTid;
@@ -50,6 +49,17 @@ pub(super) struct AddressSpace {
     has_policies: AtomicBool,
     /// The program may have protection keys.
     has_keys: AtomicBool,
+}
+
+/// How a child gets the memory of its parent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Inheritance {
+    /// The child gets a copy, as by fork(2).
+    Copied,
+    /// Both use the same memory: CLONE_VM.
+    Shared,
+    /// Likewise, and the parent waits meanwhile, as in vfork(2).
+    Borrowed,
 }
 
 /// Stands for the credentials of a process at one time. No two times, and no two processes, have the same.
@@ -97,14 +107,14 @@ impl ProcessMemory {
         }
     }
 
-    /// The memory of the child of `birth`: the same, or a copy. A child inherits no locks.
-    pub(crate) fn fork(&self, birth: &Birth) -> ProcessMemory {
+    /// The memory of a child: the same, or a copy. A child inherits no locks.
+    pub(crate) fn fork(&self, inherited: Inheritance) -> ProcessMemory {
         ProcessMemory {
-            space: match birth.shares_memory() {
-                true => Arc::clone(&self.space),
-                false => Arc::new(self.space.copy()),
+            space: match inherited {
+                Inheritance::Shared | Inheritance::Borrowed => Arc::clone(&self.space),
+                Inheritance::Copied => Arc::new(self.space.copy()),
             },
-            is_borrowed: birth.is_vfork(),
+            is_borrowed: inherited == Inheritance::Borrowed,
             lock_right: self.lock_right,
             unheld_locks: None,
             credentials: new_credentials().into(),

@@ -17,8 +17,9 @@ use crate::guest_memory::{ByPages, Literal, OWN};
 use crate::handlers::seccomp;
 use crate::inbox::Order;
 use crate::latency::Outcome;
-use crate::migration::arrival::Arrival;
+use crate::migration::images;
 use crate::own_calls::{PUSH_MASK, QUEUE_SIGNAL, TAKE_SIGNAL};
+use crate::signalling;
 use crate::signals::{self, Incoming};
 
 pub(super) fn execute(worker: &mut Worker, call: Syscall) -> Verdict {
@@ -52,7 +53,7 @@ pub(super) fn execute(worker: &mut Worker, call: Syscall) -> Verdict {
 /// The new program inherits those signals of the set `blocked` that are pending in the body.
 fn execute_at_home(worker: &mut Worker, call: Syscall, blocked: u64) -> Verdict {
     let (thread, row, args) = (call.thread, call.row, call.args);
-    let pending = signals::take_pending(worker.supervisor.sender_uid.first(), thread, blocked);
+    let pending = signalling::take_pending(worker.supervisor.sender_uid.first(), thread, blocked);
     for incoming in &pending {
         // Ignore the error: a full queue loses signals natively, too.
         push_signal(worker, thread, incoming);
@@ -84,7 +85,7 @@ fn execute_at_home(worker: &mut Worker, call: Syscall, blocked: u64) -> Verdict 
             let Some(link) = lock(&thread.link).take() else {
                 return Verdict::Gone;
             };
-            match Arrival::receive(&worker.supervisor, link) {
+            match images::receive(&worker.supervisor, link) {
                 Ok(mut arrival) => {
                     arrival.is_apart |= process.memory.apart().is_some();
                     worker

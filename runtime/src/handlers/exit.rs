@@ -5,7 +5,7 @@ use sys::errno::ERESTARTNOINTR;
 use super::paged_memory;
 use crate::call::{Syscall, Verdict};
 use crate::forwarding::worker::Worker;
-use crate::signals;
+use crate::signalling;
 
 pub(super) fn exit(worker: &mut Worker, call: Syscall) -> Verdict {
     let thread = call.thread;
@@ -13,7 +13,7 @@ pub(super) fn exit(worker: &mut Worker, call: Syscall) -> Verdict {
     let loses_leader = thread.tid == process.pid && supervisor.threads.of(process.pid).len() > 1;
     let what = "exit in its main thread";
     if loses_leader && paged_memory::leave_before(worker, thread, "exit", what)
-        || !signals::prepare_exit(supervisor, thread)
+        || !signalling::prepare_exit(supervisor, thread)
     {
         return Verdict::Answer(ERESTARTNOINTR);
     }

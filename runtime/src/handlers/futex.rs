@@ -4,6 +4,7 @@
 //! Locks with priority inheritance follow the kernel's rules for their word. No priority is passed on: it means
 //! nothing on another machine.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use image::process_state::clocks::Clocks;
@@ -22,7 +23,7 @@ use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 use crate::guest_memory::{Literal, OWN};
 use crate::own_calls::TRY_LOCK;
-use crate::signals;
+use crate::signalling;
 
 /// Bits of a waiter or waker that names none, and the count that wakes all.
 const ALL: u32 = u32::MAX;
@@ -181,9 +182,16 @@ impl Call<'_> {
         access: Access,
         decide: impl FnOnce(&mut u32) -> Then,
     ) -> Result<Asked, i64> {
+        let process = &self.thread.process;
+        let (is_leaving, waiter) = (|| process.is_leaving(), Arc::downgrade(process));
+        let wake = move || {
+            if let Some(process) = waiter.upgrade() {
+                process.signals.wakeups.wake();
+            }
+        };
         match self
             .coherence
-            .with_word(&self.thread.process, (word, access), true, decide)
+            .with_word((word, access), Some(&is_leaving), wake, decide)
         {
             Ok(asked) => Ok(asked),
             Err(Absent::Behind) => Err(error(libc::EFAULT)),
@@ -200,7 +208,7 @@ impl Call<'_> {
         let process = &self.thread.process;
         let wakeups = &process.signals.wakeups;
         let mut seen = wakeups.disturbances();
-        let mut may_be_due = signals::poll_arrivals(self.thread, None);
+        let mut may_be_due = signalling::poll_arrivals(self.thread, None);
         loop {
             let left = deadline.map_or(SIGNALS_LOOK, |end| {
                 end.saturating_duration_since(Instant::now())
@@ -208,7 +216,7 @@ impl Call<'_> {
             if asked.result().is_some() || left.is_zero() {
                 return true;
             }
-            if process.is_leaving() || may_be_due && signals::is_due(self.thread, None) {
+            if process.is_leaving() || may_be_due && signalling::is_due(self.thread, None) {
                 return false;
             }
             wakeups.wait(left.min(SIGNALS_LOOK), || {

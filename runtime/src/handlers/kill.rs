@@ -16,6 +16,7 @@ use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 use crate::guest_memory::{OWN, Scratch};
 use crate::own_calls::{GET_LIMIT, USER};
+use crate::signalling;
 use crate::signals::{self, Sent};
 
 /// Time after which a process that has not died of its own signal is taken to have set a handler.
@@ -59,7 +60,7 @@ pub(super) fn kill(worker: &mut Worker, call: Syscall) -> Verdict {
     // A signal that stays pending may have to go home, with its details.
     if known_uid.is_some()
         && is_for_self
-        && signals::blocked(thread.outer) & signals::pending::bit(signal) == 0
+        && signals::blocked(thread.outer) & signals::bit(signal) == 0
     {
         // The thread signals itself: all arguments are in registers, and the signal is delivered
         // before the call returns.
@@ -156,7 +157,7 @@ fn check_queue(
 /// Sends a signal to the caller's own process or a thread of it.
 fn send(worker: &Worker, thread: &Thread, tid: i32, info: SignalInfo) -> Verdict {
     let process = &thread.process;
-    if signals::inject(&worker.supervisor, process, tid, &Sent::Signal(info)) {
+    if signalling::inject(&worker.supervisor, process, tid, &Sent::Signal(info)) {
         // Natively no thread continues after a fatal signal. The wait is limited because another
         // thread may have set a handler.
         let deadline = Instant::now() + DEATH_TIMEOUT;

@@ -17,9 +17,10 @@ use sys::thread::lock;
 use syscalls::descriptors::HIGH;
 use vfs::messages::{DATA_MAX, Digest};
 
+use crate::answers;
 use crate::call::{Syscall, Verdict};
 use crate::coherence::spaces::Change;
-use crate::files::{answers, contents};
+use crate::files::contents;
 use crate::forwarding::worker::Worker;
 use crate::guest::{Attachment, Task, Thread};
 use crate::handlers::segments;
@@ -225,9 +226,10 @@ fn adopt(worker: &Worker, thread: &Thread, fd: i32, wanted: &FileIdentity) -> Op
         return None;
     }
     let files = &worker.supervisor.files;
-    files
-        .contents
-        .adopt(wanted, &answers::content(files, thread, fd, wanted.bytes)?)
+    files.contents.adopt(
+        wanted,
+        &answers::files::content(files, thread, fd, wanted.bytes)?,
+    )
 }
 
 /// Asks home what a mapping becomes, after it has been told what was written in shared objects.

@@ -3,14 +3,13 @@
 
 use image::interrupted_calls;
 use image::interrupted_calls::mmsg;
-use syscalls::GuestMemory;
 
 use crate::call::{Syscall, Verdict};
+use crate::forwarding::partial_message::complete_last;
 use crate::forwarding::worker::Worker;
-use crate::guest::Thread;
-use crate::signals;
+use crate::signalling;
 
-pub(crate) fn exchange(worker: &mut Worker, call: Syscall) -> Verdict {
+pub(super) fn exchange(worker: &mut Worker, call: Syscall) -> Verdict {
     let (thread, row, args) = (call.thread, call.row, call.args);
     let (mut rest, mut done) = (*args, 0);
     loop {
@@ -26,7 +25,7 @@ pub(crate) fn exchange(worker: &mut Worker, call: Syscall) -> Verdict {
                 let goes_on = was_all
                     && is_left()
                     && !thread.process.is_leaving()
-                    && !signals::is_due(thread, None)
+                    && !signalling::is_due(thread, None)
                     && complete_last(worker, thread, row.nr, args, done as u64)
                     && is_left();
                 if !goes_on {
@@ -39,28 +38,4 @@ pub(crate) fn exchange(worker: &mut Worker, call: Syscall) -> Verdict {
             other => return other,
         }
     }
-}
-
-/// Sends the rest of the last of the `done` messages of a call, if a stream has taken only a part of it. Returns
-/// whether no part is missing.
-pub(crate) fn complete_last(
-    worker: &mut Worker,
-    thread: &Thread,
-    nr: u32,
-    args: &[u64; 6],
-    done: u64,
-) -> bool {
-    let read = interrupted_calls::memory_of(thread.outer.raw());
-    let partial = || mmsg::Last::if_partial(nr, args, done, &read);
-    let (Some(last), Some(sendmsg)) = (partial(), syscalls::row(libc::SYS_sendmsg as u32)) else {
-        return true;
-    };
-    let message = [args[0], last.at, args[3], 0, 0, 0];
-    let Verdict::Answer(sent @ 0..) =
-        worker.forward_rest(thread, sendmsg, &message, last.sent.into())
-    else {
-        return false;
-    };
-    let sent = (sent as u32).to_le_bytes();
-    thread.memory().write(last.count_at(), &sent).is_ok() && partial().is_none()
 }

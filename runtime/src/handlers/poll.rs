@@ -18,7 +18,7 @@ use crate::call::{Syscall, Verdict};
 use crate::forwarding::worker::{Request, Worker};
 use crate::guest::{Task, TemporaryMask, Thread};
 use crate::guest_memory::BodyMemory;
-use crate::signals;
+use crate::signalling;
 
 const EINTR: i64 = -(libc::EINTR as i64);
 
@@ -78,7 +78,7 @@ fn wait_under(
     temporary: TemporaryMask,
 ) -> Verdict {
     let memory = thread.memory();
-    if !signals::is_due(thread, Some(temporary)) {
+    if !signalling::is_due(thread, Some(temporary)) {
         let request = Request {
             mask: Some(temporary),
             ..Request::new(row, &args, &memory)
@@ -175,7 +175,7 @@ fn finish(
     if !(result == EINTR || RESTARTS.contains(&result)) {
         return Verdict::Answer(result);
     }
-    if thread.process.is_leaving() && !signals::is_due(thread, Some(temporary)) {
+    if thread.process.is_leaving() && !signalling::is_due(thread, Some(temporary)) {
         return Verdict::Answer(ERESTARTNOHAND);
     }
     if !worker

@@ -16,6 +16,7 @@ use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 use crate::guest_memory::{Literal, OWN, Scratch};
 use crate::own_calls::{PENDING, QUEUE_PROCESS_SIGNAL};
+use crate::signalling;
 use crate::signals::{self, Incoming};
 
 /// Forwards a call that may make further signals stay pending at home.
@@ -39,7 +40,7 @@ pub(super) fn hold(worker: &mut Worker, call: Syscall) -> Verdict {
         return verdict;
     }
     // Signals that are pending in the body already are sent to the deputy.
-    for incoming in signals::take_pending(worker.supervisor.sender_uid.first(), thread, set) {
+    for incoming in signalling::take_pending(worker.supervisor.sender_uid.first(), thread, set) {
         if !push(worker, thread, &incoming) {
             return Verdict::Gone;
         }

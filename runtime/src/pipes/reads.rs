@@ -6,7 +6,7 @@ const READS_MAX: u32 = 16_383;
 
 /// Reads of a thread that have gone home.
 #[derive(Debug, Default)]
-pub(crate) struct Reads {
+pub(super) struct Reads {
     count: u32,
     /// Doubled by each attempt at a shortcut, and lowered by each read through one.
     count_min: u32,
@@ -14,7 +14,7 @@ pub(crate) struct Reads {
 
 impl Reads {
     /// Counts one. Returns whether an attempt is due.
-    pub(crate) fn add(&mut self) -> bool {
+    pub(super) fn add(&mut self) -> bool {
         self.count += 1;
         let is_due = self.count >= self.count_min.max(READS_MIN);
         if is_due {
@@ -24,7 +24,7 @@ impl Reads {
     }
 
     /// Counts a read through a shortcut.
-    pub(crate) fn reward(&mut self) {
+    pub(super) fn reward(&mut self) {
         self.count_min = self.count_min.saturating_sub(1);
     }
 }

@@ -18,7 +18,7 @@ const PIECE_BYTES: usize = 64 << 10;
 
 /// The shortcut of one pipe.
 pub(crate) struct Shortcut {
-    pub(super) inode: u64,
+    pub(crate) inode: u64,
     pub(crate) ends: Vec<End>,
     /// It is to end. Outside of the lock, for which the tracer must not wait.
     is_disturbed: AtomicBool,
@@ -56,8 +56,8 @@ struct State {
 type Outcome = Result<usize, usize>;
 
 impl Shortcut {
-    /// The calling thread is its [keeper](super::keeper).
-    pub(super) fn new(inode: u64, ends: Vec<End>) -> Shortcut {
+    /// The calling thread is its [keeper](crate::pipe_keeper).
+    pub(crate) fn new(inode: u64, ends: Vec<End>) -> Shortcut {
         Shortcut {
             inode,
             ends,
@@ -74,7 +74,7 @@ impl Shortcut {
         self.keeper.unpark();
     }
 
-    pub(super) fn is_disturbed(&self) -> bool {
+    pub(crate) fn is_disturbed(&self) -> bool {
         self.is_disturbed.load(SeqCst)
     }
 
@@ -179,12 +179,12 @@ impl Shortcut {
     }
 
     /// Whether all calls keep away from the pipe at home.
-    pub(super) fn may_open(&self) -> bool {
+    pub(crate) fn may_open(&self) -> bool {
         lock(&self.state).phase == Phase::Opening
     }
 
     /// Opens it, with what was in the pipe.
-    pub(super) fn open(&self, capacity: usize, content: Vec<u8>) {
+    pub(crate) fn open(&self, capacity: usize, content: Vec<u8>) {
         *lock(&self.state) = State {
             phase: Phase::Open,
             content: content.into(),
@@ -195,18 +195,18 @@ impl Shortcut {
     }
 
     /// Returns whether it was read since this was last asked.
-    pub(super) fn take_was_read(&self) -> bool {
+    pub(crate) fn take_was_read(&self) -> bool {
         std::mem::take(&mut lock(&self.state).was_read)
     }
 
     /// Stops all use, and returns the content.
-    pub(super) fn close(&self) -> Vec<u8> {
+    pub(crate) fn close(&self) -> Vec<u8> {
         self.disturb();
         std::mem::take(&mut lock(&self.state).content).into()
     }
 
     /// Lets the waiting calls go home, where the content is.
-    pub(super) fn set_over(&self) {
+    pub(crate) fn set_over(&self) {
         self.disturb();
         lock(&self.state).phase = Phase::Over;
         self.changed.notify_all();

@@ -21,7 +21,7 @@ impl Disposition {
     }
 
     /// Whether the kernel drops `signal` unless it is blocked.
-    pub(super) fn ignores(self, signal: i32) -> bool {
+    pub(crate) fn ignores(self, signal: i32) -> bool {
         match self {
             Disposition::Default => is_ignored_by_default(signal),
             Disposition::Ignored => true,

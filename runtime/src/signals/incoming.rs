@@ -7,7 +7,7 @@ use sys::ptrace::{SignalFields, SignalInfo};
 use super::pending::bit;
 
 /// First of the signals that are queued, signal(7): several of one number may be pending.
-pub(super) const FIRST_QUEUED: i32 = 32;
+pub(crate) const FIRST_QUEUED: i32 = 32;
 
 /// A signal or notification that is sent into a body.
 #[derive(Clone, Copy)]

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use sys::thread::lock;
 
+use super::ProcessSignals;
 use super::pending::sets;
-use crate::guest::Process;
+use crate::host_tid::HostTid;
 
 /// Interval at which a wait for signals checks whether the body still exists.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -54,29 +55,37 @@ impl Wakeups {
     }
 }
 
-/// Waits until home's signals up to `number` have been sent into the body of `process`. If home `has_more`, also waits for a later
-/// signal, unless the threads are about to stop because the process migrates.
-pub(crate) fn await_sent(process: &Process, number: u64, has_more: bool) {
-    if number == 0 && !has_more {
-        return;
-    }
-    let wakeups = &process.signals.wakeups;
-    let is_behind = |last: &mut u64| match has_more {
-        true => *last <= number && !process.is_leaving(),
-        false => *last < number,
-    };
-    let mut last = lock(&wakeups.last_signal);
-    loop {
-        let waited = wakeups
-            .changed
-            .wait_timeout_while(last, CHECK_INTERVAL, is_behind);
-        let (now, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
-        last = now;
-        if !timeout.timed_out() || sets(process.outer).is_none() {
-            break;
+impl ProcessSignals {
+    /// Waits until home's signals up to `number` have been sent into body `outer`. If home `has_more`, also waits for a later
+    /// signal, unless the threads are about to stop because the process `is_leaving`.
+    pub(crate) fn await_sent(
+        &self,
+        outer: HostTid,
+        number: u64,
+        has_more: bool,
+        is_leaving: impl Fn() -> bool,
+    ) {
+        if number == 0 && !has_more {
+            return;
         }
-    }
-    if has_more && *last <= number {
-        process.signals.is_owed.store(true, SeqCst);
+        let wakeups = &self.wakeups;
+        let is_behind = |last: &mut u64| match has_more {
+            true => *last <= number && !is_leaving(),
+            false => *last < number,
+        };
+        let mut last = lock(&wakeups.last_signal);
+        loop {
+            let waited = wakeups
+                .changed
+                .wait_timeout_while(last, CHECK_INTERVAL, is_behind);
+            let (now, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
+            last = now;
+            if !timeout.timed_out() || sets(outer).is_none() {
+                break;
+            }
+        }
+        if has_more && *last <= number {
+            self.is_owed.store(true, SeqCst);
+        }
     }
 }

@@ -23,22 +23,22 @@ impl Receivers {
     }
 
     /// Returns the signals whose last instance for thread `outer` was meant for its process.
-    pub(super) fn for_process(&self, outer: HostTid) -> Option<u64> {
+    pub(crate) fn for_process(&self, outer: HostTid) -> Option<u64> {
         self.for_process.get(&outer).copied()
     }
 
-    pub(super) fn exit(&mut self, outer: HostTid) {
+    pub(crate) fn exit(&mut self, outer: HostTid) {
         self.exited.insert(outer);
     }
 
     /// Records that `signal` is sent to thread `outer`.
-    pub(super) fn sends(&mut self, outer: HostTid, signal: i32, is_for_process: bool) {
+    pub(crate) fn sends(&mut self, outer: HostTid, signal: i32, is_for_process: bool) {
         let set = self.for_process.entry(outer).or_default();
         *set = *set & !bit(signal) | if is_for_process { bit(signal) } else { 0 };
     }
 
     /// Removes a thread that has been reaped.
-    pub(crate) fn forget(&mut self, outer: HostTid) {
+    pub(super) fn forget(&mut self, outer: HostTid) {
         self.exited.remove(&outer);
         self.for_process.remove(&outer);
     }

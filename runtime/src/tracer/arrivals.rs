@@ -11,8 +11,8 @@ use image::restore::precopy_target::Prepared;
 use image::schema::PageRun;
 use paging::precopy::Incoming;
 
+use crate::arrival::Arrival;
 use crate::host_tid::HostTid;
-use crate::migration::arrival::Arrival;
 
 /// What an arriving process waits for.
 enum Phase {

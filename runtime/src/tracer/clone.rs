@@ -22,6 +22,7 @@ use vfs::messages::Ask;
 use super::body::Body;
 use super::resume::Resume;
 use super::{Result, Tracer};
+use crate::call::trace;
 use crate::clone::{Birth, CloneError};
 use crate::guest::{Task, Thread};
 use crate::guest_memory::BodyMemory;
@@ -30,8 +31,9 @@ use crate::handlers::paged_memory;
 use crate::host_tid::HostTid;
 use crate::inbox::Order;
 use crate::lanes::client::CallLane;
+use crate::latency::Outcome;
 use crate::own_calls::CLONE;
-use crate::signals;
+use crate::signalling;
 use crate::supervisor::Supervisor;
 
 impl Tracer {
@@ -134,7 +136,8 @@ impl Tracer {
             result
         };
         if let Some(thread) = self.supervisor.threads.get(outer) {
-            birth.answered(&thread, answer);
+            let (nr, outcome) = (birth.nr() as u32, Outcome::Result(answer));
+            trace::call(&thread, nr, birth.arguments(), outcome, birth.started());
         }
         if let Some(pid) = i32::try_from(result).ok().filter(|pid| *pid > 1) {
             self.births.name_child(outer, pid, lane.map(|lane| *lane));
@@ -242,7 +245,7 @@ impl Tracer {
     /// Sends a thread the signals that were deferred until its child existed.
     pub(crate) fn give_held_back(&mut self, thread: &Thread) {
         for sent in self.births.take_held_back(thread.outer) {
-            signals::inject(&self.supervisor, &thread.process, thread.tid, &sent);
+            signalling::inject(&self.supervisor, &thread.process, thread.tid, &sent);
         }
     }
 

@@ -23,15 +23,15 @@ pub(crate) fn release(thread: &Thread, apart: &Apart) {
         else {
             continue;
         };
-        let marked =
-            apart
-                .coherence
-                .with_word(&thread.process, (word, Access::Write), false, |value| {
-                    if is_held(*value) {
-                        *value = *value & FUTEX_WAITERS | FUTEX_OWNER_DIED;
-                    }
-                    Then::Return(0)
-                });
+        let mark = |value: &mut u32| {
+            if is_held(*value) {
+                *value = *value & FUTEX_WAITERS | FUTEX_OWNER_DIED;
+            }
+            Then::Return(0)
+        };
+        let marked = apart
+            .coherence
+            .with_word((word, Access::Write), None, || (), mark);
         let mut value = [0; 4];
         if matches!(marked, Err(Absent::Closed))
             && apart.read(thread.outer, (address, word), &mut value)

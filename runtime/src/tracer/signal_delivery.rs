@@ -25,6 +25,7 @@ use crate::guest::phase::Phase;
 use crate::guest::{Process, Thread};
 use crate::host_tid::HostTid;
 use crate::inbox::{Order, Received};
+use crate::signalling;
 use crate::signals::{self, Disposition, Sent};
 use crate::supervisor::Supervisor;
 use crate::tracer::to_home::requests::Waiter;
@@ -175,10 +176,7 @@ impl Tracer {
         if signal == -i64::from(libc::EFAULT) {
             // The kernel has taken a signal all the same, but could not write the details.
             if let Ok(set) = thread.memory().read_word(regs.rdi) {
-                let process = &thread.process;
-                process
-                    .signals
-                    .forget_taken(&self.supervisor.threads, process.pid, set);
+                signalling::forget_taken(&self.supervisor, &thread.process, set);
             }
         }
         let Some(signal) = i32::try_from(signal).ok().filter(|n| (1..=64).contains(n)) else {
@@ -276,7 +274,7 @@ impl Tracer {
     pub(crate) fn deliver_waiting(&mut self, process: &Arc<Process>) {
         for (tid, sent) in self.from_home.take(process.pid) {
             if (1..=64).contains(&sent.signal()) {
-                signals::inject_from_home(&self.supervisor, process, tid, &sent);
+                signalling::inject_from_home(&self.supervisor, process, tid, &sent);
             }
         }
         if let Some(number) = self.from_home.last_number(process.pid) {
@@ -375,7 +373,7 @@ fn take_at_home(
 ) {
     let asking = Arc::clone(supervisor);
     supervisor.helpers.run(Box::new(move || {
-        let info = signals::take_at_home(&thread, signal);
+        let info = signalling::take_at_home(&thread, signal);
         asking.inbox.send(Order::Taken {
             outer: thread.outer,
             received,

@@ -1,4 +1,4 @@
-//! The processes that hold [templates](crate::migration::templates).
+//! The processes that hold [templates](crate::templates).
 
 use std::collections::HashMap;
 

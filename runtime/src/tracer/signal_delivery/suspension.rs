@@ -13,7 +13,7 @@ use sys::proc_text::stat::{self, Field};
 
 use crate::guest::{Task, TemporaryMask, Thread};
 use crate::host_tid::HostTid;
-use crate::signals;
+use crate::signalling;
 use crate::tracer::stopped_call::rewind;
 
 /// Time after which a thread that has not received its signal is checked.
@@ -60,7 +60,7 @@ impl Suspensions {
         let (Some(suspension), Some(mask)) = (self.0.get_mut(&thread.outer), mask) else {
             return Ok(wait);
         };
-        if signals::is_due(thread, Some(TemporaryMask { mask, at: 0 })) {
+        if signalling::is_due(thread, Some(TemporaryMask { mask, at: 0 })) {
             suspension.since = Some(Instant::now());
             return Ok(wait);
         }

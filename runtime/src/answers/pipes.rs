@@ -1,21 +1,16 @@
-//! Finds pipes that are worth a [shortcut](crate::pipes), leads reads and writes through it, and ends it before other
-//! calls.
+//! Leads reads and writes through the [shortcut](crate::pipes) of their pipe, and ends it before other calls.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use protocol::messages::pipes::End;
-use sys::thread::lock;
-use syscalls::Row;
 use syscalls::descriptor_use::may_use;
 
-use super::keeper;
-use super::reads::Reads;
-use super::shortcut::Shortcut;
-use super::transfer::Transfer;
+use super::Miss;
 use crate::call::Syscall;
-use crate::files::answers::Miss;
 use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
+use crate::pipes::shortcut::Shortcut;
+use crate::pipes::transfer::Transfer;
 use crate::supervisor::Supervisor;
 
 /// Calls that reach into other processes. Data must not overtake a signal that goes by way of home.
@@ -28,29 +23,6 @@ const REACH_OTHERS: [i64; 7] = [
     libc::SYS_pidfd_send_signal,
     libc::SYS_pidfd_getfd,
 ];
-
-/// What shortcuts have to know of one thread.
-#[derive(Default)]
-pub(crate) struct ThreadPipes {
-    /// The call that the thread is making.
-    making: Mutex<Option<(&'static Row, [u64; 6])>>,
-    reads: Mutex<Reads>,
-}
-
-impl ThreadPipes {
-    /// Records a call, before any look at the shortcuts: one that is planned later waits for it.
-    pub(crate) fn begin_call(&self, row: &'static Row, args: &[u64; 6]) {
-        *lock(&self.making) = Some((row, *args));
-    }
-
-    pub(crate) fn end_call(&self) {
-        *lock(&self.making) = None;
-    }
-
-    pub(crate) fn is_in_call(&self) -> bool {
-        lock(&self.making).is_some()
-    }
-}
 
 /// Makes a read or a write through a shortcut. `None`: the call is for others, and no shortcut is in its way.
 pub(crate) fn answer(worker: &mut Worker, call: Syscall) -> Option<Result<i64, Miss>> {
@@ -80,7 +52,7 @@ pub(crate) fn answer(worker: &mut Worker, call: Syscall) -> Option<Result<i64, M
         }
         return match shortcut.make(&transfer, &mut worker.piece) {
             Ok(bytes) => {
-                lock(&thread.pipes.reads).reward();
+                thread.pipes.count_shortcut_use();
                 if row.may_inform(args) {
                     supervisor.files.inform(thread, None);
                 }
@@ -98,7 +70,7 @@ fn is_quiet(supervisor: &Supervisor, shortcut: &Arc<Shortcut>, gathered: &[i32])
     let files = &supervisor.files;
     let keeps_away = |thread: &Thread, end: &End| {
         // First: a call that is over has left its marks on all that follows.
-        let making = *lock(&thread.pipes.making);
+        let making = thread.pipes.current_call();
         let (process, table) = (&thread.process, thread.process.files.table());
         let is_at_home = making.is_some_and(|(row, args)| may_use(row, &args, end.fd));
         let knows = |known: &Arc<Shortcut>| Arc::ptr_eq(known, shortcut);
@@ -116,22 +88,4 @@ fn is_quiet(supervisor: &Supervisor, shortcut: &Arc<Shortcut>, gathered: &[i32])
         let threads = supervisor.threads.of(end.pid);
         !threads.is_empty() && threads.iter().all(|thread| keeps_away(thread, end))
     })
-}
-
-/// Counts a call that home has made, if it was a read. Now and then tries a shortcut for its descriptor.
-pub(crate) fn count_read(
-    worker: &mut Worker,
-    thread: &Thread,
-    (row, args): (&Row, &[u64; 6]),
-    result: i64,
-) {
-    let reads = matches!(i64::from(row.nr), libc::SYS_read | libc::SYS_readv) && result > 0;
-    if !reads || !worker.supervisor.settings.writes_behind || !lock(&thread.pipes.reads).add() {
-        return;
-    }
-    if let Ok(status) = worker.status(thread, args[0])
-        && status.mode & libc::S_IFMT == libc::S_IFIFO
-    {
-        keeper::start(&worker.supervisor, status.inode);
-    }
 }

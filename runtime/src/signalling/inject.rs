@@ -1,21 +1,17 @@
 //! Sends signals into a body, to the thread that would natively receive them.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
 
 use protocol::messages::control::ToHome;
 use sys::proc_text::set_field;
 use sys::ptrace::{self, SignalFields, SignalInfo};
-use sys::thread::lock;
 
-use super::dispositions::{Disposition, ends};
 use super::due::interrupt_if_due;
-use super::incoming::{FIRST_QUEUED, Incoming, Sent};
-use super::pending::{bit, sets};
 use crate::delegations::news;
 use crate::guest::current_call::TerminalSignal;
 use crate::guest::{Process, Thread};
 use crate::home::Home;
+use crate::signals::{Disposition, FIRST_QUEUED, Incoming, Sent, bit, ends, sets};
 use crate::supervisor::Supervisor;
 
 /// `si_code` of signals that the kernel sends.
@@ -70,7 +66,7 @@ fn inject_first(
     let (signal, home) = (sent.signal(), &supervisor.home);
     let mut threads = supervisor.threads.of(process.pid);
     threads.sort_by_key(|thread| thread.tid != first);
-    let mut receivers = lock(&process.signals.receivers);
+    let mut receivers = process.signals.receivers();
     threads.retain(|thread| !receivers.has_exited(thread.outer));
     let tid = match threads.iter().any(|thread| thread.tid == tid) {
         true => tid,
@@ -126,7 +122,7 @@ fn inject_first(
             process.signals.hold(bit(signal));
         }
     }
-    process.signals.arrivals.fetch_add(1, SeqCst);
+    process.signals.count_arrival();
     news::add();
     let signalled = match receiver {
         Some(thread) => {
@@ -139,7 +135,7 @@ fn inject_first(
     drop(receivers);
     if signalled.is_err() {
         if let Sent::Signal(_) = sent {
-            lock(&process.signals.incoming).forget_last();
+            process.signals.forget_last_details();
         }
         return false;
     }
@@ -193,7 +189,7 @@ fn waits_already(process: &Process, receiver: Option<&Arc<Thread>>, signal: i32)
 /// it has to receive one first.
 pub(crate) fn prepare_exit(supervisor: &Supervisor, thread: &Thread) -> bool {
     let process = &thread.process;
-    let mut receivers = lock(&process.signals.receivers);
+    let mut receivers = process.signals.receivers();
     let chosen = receivers.for_process(thread.outer);
     let pending = chosen.and_then(|chosen| {
         let sets = sets(thread.outer)?;
@@ -216,4 +212,13 @@ pub(crate) fn prepare_exit(supervisor: &Supervisor, thread: &Thread) -> bool {
         }
     }
     true
+}
+
+/// Forgets the details of those signals of `set` that are not pending in `process` any more. Call
+/// only from the thread that sends signals into bodies, so that none is in transit.
+pub(crate) fn forget_taken(supervisor: &Supervisor, process: &Process, set: u64) {
+    let threads = supervisor.threads.of(process.pid);
+    let pending = threads.iter().filter_map(|thread| sets(thread.outer));
+    let waiting = pending.fold(0, |all, sets| all | sets.pending);
+    process.signals.forget_details(set & !waiting);
 }

@@ -9,8 +9,8 @@ use protocol::messages::with_data;
 use protocol::{Fixed, Kind, Lane, LaneError};
 use sys::thread::SMALL_STACK_BYTES;
 
-use super::shortcut::Shortcut;
 use crate::guest::Process;
+use crate::pipes::shortcut::Shortcut;
 use crate::supervisor::Supervisor;
 
 /// Time between two checks that the shortcut is still read, and that no stranger has written to the pipe.

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use protocol::messages::control::ToHome;
 
-use super::Disposition;
 use crate::background::STACK_BYTES;
 use crate::home::Home;
+use crate::signals::Disposition;
 use crate::threads::Threads;
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(200);

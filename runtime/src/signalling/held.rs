@@ -6,11 +6,10 @@ use sys::ptrace::SignalInfo;
 use sys::thread::lock;
 use syscalls::marshal::Marshalled;
 
-use super::incoming::{Incoming, info_of_kill};
-use super::pending::{bit, sets};
 use crate::guest::Thread;
 use crate::guest_memory::{OWN, Scratch};
 use crate::own_calls::TAKE_DETAILS;
+use crate::signals::{Incoming, bit, info_of_kill, sets};
 
 /// Takes a signal that is pending at home for `thread` or its process. `None`: another thread has taken it.
 pub(crate) fn take_at_home(thread: &Thread, signal: i32) -> Option<SignalInfo> {
@@ -47,8 +46,8 @@ pub(crate) fn take_pending(uid: u32, thread: &Thread, set: u64) -> Vec<Incoming>
     let mut taken = Vec::new();
     for signal in (1..=64).filter(|signal| pending & bit(*signal) != 0) {
         let before = taken.len();
-        let (tid, mut incoming) = (thread.tid, lock(&process.signals.incoming));
-        taken.extend(std::iter::from_fn(|| incoming.take(tid, signal)));
+        let tid = thread.tid;
+        taken.extend(process.signals.take_instances(tid, signal));
         if taken.len() == before {
             let info = info_of_kill(signal, libc::SI_TKILL, process.pid, uid);
             taken.push(Incoming { tid, signal, info });

@@ -1,11 +1,10 @@
 //! Whether a thread has to receive a signal now, which ends the call that it waits in at home.
 
 use protocol::messages::control::ToHome;
-use sys::thread::lock;
 
-use super::pending::{bit, sets};
 use crate::guest::{TemporaryMask, Thread};
 use crate::home::Home;
+use crate::signals::{bit, sets};
 
 /// Whether a signal is pending that this thread does not block. `temporary` replaces the thread's own mask.
 pub(crate) fn is_due(thread: &Thread, temporary: Option<TemporaryMask>) -> bool {
@@ -30,8 +29,7 @@ pub(crate) fn is_sent_and_due(thread: &Thread) -> bool {
 /// the call waits with a mask of its own.
 pub(crate) fn poll_arrivals(thread: &Thread, temporary: Option<TemporaryMask>) -> bool {
     let signals = &thread.process.signals;
-    thread.call.see_arrivals(signals.arrivals())
-        || temporary.is_some() && lock(&signals.incoming).len() > 0
+    thread.call.see_arrivals(signals.arrivals()) || temporary.is_some() && signals.has_undelivered()
 }
 
 /// Interrupts the call of a thread that waits at home, if a signal is due for the thread.

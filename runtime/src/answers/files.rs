@@ -13,35 +13,15 @@ use vfs::client::{Answer, Caller, Forwarded, Missing, Piece};
 use vfs::messages::{Ask, DATA_MAX};
 use zerocopy::IntoBytes;
 
-use super::Files;
+use super::Miss;
 use crate::call::Verdict;
+use crate::files::Files;
 use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 use crate::own_calls::{NOTHING, RENEW};
 
 /// Most bytes of a read that are gathered at once.
 const READ_BYTES_MAX: u64 = 4 << 20;
-
-/// A call that is left to home.
-#[derive(Default)]
-pub(crate) struct Miss {
-    /// The delegations that are to come with its reply.
-    ask: Ask,
-    /// What it is, if it is about files.
-    call: Option<Call>,
-    /// Bytes that it has transferred here.
-    pub(crate) done: u64,
-}
-
-impl Miss {
-    /// Home is to make the rest of a transfer, behind so many bytes.
-    pub(crate) fn after(done: u64) -> Miss {
-        Miss {
-            done,
-            ..Miss::default()
-        }
-    }
-}
 
 /// Returns the result of a call if the host has the delegations that it needs.
 pub(crate) fn answer(

@@ -1,0 +1,43 @@
+//! Images of processes that arrive.
+
+use image::process_state::clocks::Clocks;
+use protocol::LaneError;
+
+use crate::arrival::Arrival;
+use crate::lanes::client::CallLane;
+use crate::supervisor::Supervisor;
+
+/// Receives the image that home sends on `link`, and finds or fetches its files.
+pub(crate) fn receive(supervisor: &Supervisor, mut link: CallLane) -> Result<Arrival, LaneError> {
+    let (header, mut image, mut pages) = link.receive_image()?;
+    if let Some(number) = header.template {
+        supervisor
+            .templates
+            .complete(number, &mut image, &mut pages)?;
+    }
+    let granted = link.take_granted().unwrap_or_default();
+    let copy = |wanted| supervisor.files.copy_of(&mut link, wanted);
+    let mut files = image.files.iter().map(copy).collect::<Result<_, _>>()?;
+    supervisor
+        .processor
+        .replace_code(&supervisor.files.contents, &mut image, &mut files);
+    let mut links = vec![link];
+    let others = Vec::from_iter(image.threads[1..].iter().map(|thread| thread.tid));
+    links.extend(supervisor.lanes.bound_to_each(&others)?);
+    let is_apart = header.runs_apart || image.paged_objects().next().is_some();
+    if is_apart {
+        let coherence = supervisor.shared_memory.start_coherence()?;
+        coherence.prepare(image.paged_objects());
+    }
+    Ok(Arrival {
+        header,
+        is_apart,
+        granted,
+        image,
+        pages,
+        files,
+        links,
+        seen: Clocks::default(),
+        inherited_clocks: None,
+    })
+}
