@@ -1,6 +1,7 @@
 //! Processes and threads of guests as this host knows them.
 //!
-//! Both consist of parts. Each part belongs to one module, which alone sees its state, and says what an arrival and a fork make of it.
+//! Both consist of parts. Each part keeps its state to itself, and says what an arrival and a fork make of it. The small parts are
+//! in this folder, and the others are modules of their own. No part knows [`Process`] or [`Thread`].
 
 mod cpu_time;
 pub(crate) mod current_call;

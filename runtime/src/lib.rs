@@ -3,31 +3,56 @@
 //!
 //! Begin with `dispatch.rs`: it has the path of a system call, from its notification to its answer.
 //!
-//! | folder or file | concept |
-//! |---|---|
-//! | `dispatch.rs`, `call.rs` | the stages of a call; its types, and its trace |
-//! | `files/` | calls that are answered from the cache; delegations, contents, mapped files |
-//! | `pipes/` | calls that are answered from the buffer of a pipe between guests |
-//! | `handlers/` | calls with a handler of their own |
-//! | `forwarding/` | a call's way to home and back, and how it continues if that is interrupted |
-//! | `guest.rs` | processes and threads of guests. They consist of parts, which belong to the next three and to `files/` |
-//! | `signals/` | signals from home into bodies |
-//! | `guest_memory/` | reading and writing a guest's memory |
-//! | `migration/` | images and pages on the wire, in both directions |
-//! | `tracer/` | the one thread that traces all bodies |
-//! | `clone.rs` | fork, vfork, clone and clone3, as a body makes them |
-//! | `shared_memory.rs`, `coherence/` | memory that guests share; with guests of other hosts |
-//! | `supervisor.rs`, `settings.rs` | the parts that all threads share; the job's options and this kernel's features |
-//! | `home.rs`, `home_messages.rs` | the connection to the home proxy |
-//! | `procfs.rs` | home's questions for `/proc/PID` |
-//! | `cpus.rs` | the CPUs on which guests run |
-//! | `processor.rs` | the processor that guests see |
-//! | `host_limits.rs` | guests that near a resource limit of this node |
-//! | `nobody.rs` | giving up root |
-//! | `oom_kills.rs` | guests that the kernel kills for lack of memory |
-//! | `closing.rs` | the planned end: guests go home first |
-//! | `lock_order.rs` | order of the locks that nest |
-//! | `background.rs` | threads that wait for home on behalf of the tracer |
+//! The table lists the modules from the lowest layer to the highest. A module imports only those that are listed before it:
+//! `tests/layers.rs` reads the table and checks that.
+//!
+//! | layer | module | holds |
+//! |---|---|---|
+//! | basics | `background` | threads that are kept for their next task |
+//! | | `lock_order` | the order of the locks that nest |
+//! | | `host_tid` | ids of threads on this node |
+//! | | `round_trip` | the round-trip time to home |
+//! | | `latency` | histograms of calls, and the stopwatch of a lane |
+//! | | `own_calls` | rows of the internal calls |
+//! | | `workers` | the pool of threads behind one seccomp listener |
+//! | | `nobody` | giving up root |
+//! | | `oom_kills` | guests that the kernel kills for lack of memory |
+//! | connections | `delegations` | this host's rights over files, and their log |
+//! | | `home` | the control lane, and the ways to the home proxy |
+//! | | `shared_objects` | files and segments that guests here map shared |
+//! | | `coherence` | memory that guests share with other hosts |
+//! | | `lanes` | each thread's connection to its deputy |
+//! | parts of a process | `guest_memory` | reading and writing a guest's memory |
+//! | | `clone` | fork, vfork, clone and clone3, as a body makes them |
+//! | | `signals` | dispositions, and the details of pending signals |
+//! | | `pipes` | buffers that stand for pipes between guests |
+//! | process | `guest` | `Process` and `Thread`. The folder has their small parts |
+//! | parts of the supervisor | `threads` | the threads of all guests |
+//! | | `host_limits` | resource limits of this node that are lower than home's |
+//! | | `settings` | the job's options and this kernel's features |
+//! | | `cpus` | the CPUs on which guests run |
+//! | | `files` | the content of files, and each guest's use of the delegations |
+//! | | `processor` | the processor that guests see |
+//! | | `shared_memory` | both kinds of shared memory behind one type |
+//! | | `clock_sync` | how far home's clocks are ahead |
+//! | | `templates` | memory that forked guests have in common |
+//! | | `arrival` | a process that has no body yet |
+//! | | `inbox` | orders to the tracer |
+//! | supervisor | `supervisor` | `Supervisor`, which all threads share |
+//! | operations | `call` | a call that is being served, its verdict and its trace |
+//! | | `signalling` | sending signals into bodies |
+//! | | `pipe_keeper` | the thread that begins and ends the shortcut of a pipe |
+//! | | `migration` | images and pages on the wire, in both directions |
+//! | | `forwarding` | a call's way to home and back, and its rest after an interruption |
+//! | | `answers` | calls that are answered from the cache or a shortcut |
+//! | | `handlers` | calls with a handler of their own |
+//! | loops | `closing` | the planned end: guests migrate home first |
+//! | | `cpu_limit` | guests that near this node's limit of CPU time |
+//! | | `delegation_threads` | updates, flushes and prefetches of delegated files |
+//! | | `home_messages` | messages on the control lane |
+//! | | `procfs` | home's questions for `/proc/PID` |
+//! | | `dispatch` | the stages of a call |
+//! | | `tracer` | the one thread that traces all bodies |
 
 mod answers;
 mod arrival;
@@ -71,6 +96,8 @@ mod signalling;
 mod signals;
 mod supervisor;
 mod templates;
+#[cfg(test)]
+mod tests;
 mod threads;
 mod tracer;
 mod workers;
