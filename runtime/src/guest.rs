@@ -1,14 +1,16 @@
 //! Processes and threads of guests as this host knows them.
 //!
-//! Both consist of parts. Each part belongs to one module, which alone sees its state, and says what an arrival and a fork make of it.
+//! Both consist of parts. Each part keeps its state to itself, and says what an arrival and a fork make of it. The small parts are
+//! in this folder, and the others are modules of their own. No part knows [`Process`] or [`Thread`].
 
 mod cpu_time;
 pub(crate) mod current_call;
+pub(crate) mod files;
 mod filters;
-mod host_tid;
+mod mapping;
+pub(crate) mod phase;
 mod reports;
 mod tasks;
-mod threads;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -21,26 +23,25 @@ use sys::thread::Ranked;
 use vfs::client::TableId;
 
 use crate::clone::Birth;
-use crate::dispatch::workers::Pool;
-use crate::files::mapping::ThreadMapping;
-use crate::files::process::ProcessFiles;
-use crate::forwarding::client::CallLane;
 use crate::guest_memory::process::{Permissions, ProcessMemory};
 use crate::guest_memory::{BodyMemory, MemoryFiles};
+use crate::host_tid::HostTid;
+use crate::lanes::client::CallLane;
 use crate::lock_order::LINK;
-use crate::migration::phase::ProcessMigration;
 use crate::pipes::Shortcuts;
-use crate::pipes::calls::ThreadPipes;
-use crate::signals::{self, ProcessSignals};
+use crate::pipes::thread::ThreadPipes;
+use crate::signals::ProcessSignals;
+use crate::workers::Pool;
 pub(crate) use cpu_time::ProcessCpuTime;
 use current_call::CurrentCall;
 pub(crate) use current_call::TemporaryMask;
+use files::ProcessFiles;
 use filters::OwnFilters;
-pub(crate) use host_tid::HostTid;
+use mapping::ThreadMapping;
+use phase::ProcessMigration;
 use reports::Reports;
 use tasks::Tasks;
 pub(crate) use tasks::{Attachment, Task};
-pub(crate) use threads::Threads;
 
 /// A process of a guest.
 pub(crate) struct Process {
@@ -103,7 +104,7 @@ impl Process {
             outer,
             pool: Arc::clone(&self.pool),
             signals: self.signals.fork(birth.clears_handlers()),
-            memory: self.memory.fork(birth),
+            memory: self.memory.fork(birth.inheritance()),
             files: self.files.fork(table),
             migration: ProcessMigration::default(),
             shortcuts: Shortcuts::default(),
@@ -139,7 +140,9 @@ impl Process {
         if flags.contains(ResultFlags::HIGH_DESCRIPTORS) {
             self.files.note_high_descriptors();
         }
-        signals::await_sent(self, last_signal, flags.contains(ResultFlags::MORE_SIGNALS));
+        let has_more = flags.contains(ResultFlags::MORE_SIGNALS);
+        self.signals
+            .await_sent(self.outer, last_signal, has_more, || self.is_leaving());
     }
 
     /// Ends the waits of its calls on this host: a signal has been sent into the body, or the process is about to migrate.

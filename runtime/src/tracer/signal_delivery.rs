@@ -18,29 +18,17 @@ use syscalls::GuestMemory;
 use syscalls::row;
 use syscalls::row::{Route, Row};
 
-use super::inbox::Order;
 use super::resume::Resume;
 use super::stopped_call::rewind;
 use super::{Result, Tracer};
-use crate::guest::{HostTid, Process, Thread};
-use crate::migration::phase::Phase;
+use crate::guest::phase::Phase;
+use crate::guest::{Process, Thread};
+use crate::host_tid::HostTid;
+use crate::inbox::{Order, Received};
+use crate::signalling;
 use crate::signals::{self, Disposition, Sent};
 use crate::supervisor::Supervisor;
 use crate::tracer::to_home::requests::Waiter;
-
-/// How a thread was notified of a signal that is pending at home.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Received {
-    /// The signal is about to be delivered.
-    Delivered(i32),
-    /// sigtimedwait has returned it.
-    Waited {
-        /// Where the signal's details go; 0: nowhere.
-        at: u64,
-        /// The rest of a call that the thread continues.
-        rest: Option<Unfinished>,
-    },
-}
 
 impl Tracer {
     /// A thread is about to receive a signal.
@@ -188,10 +176,7 @@ impl Tracer {
         if signal == -i64::from(libc::EFAULT) {
             // The kernel has taken a signal all the same, but could not write the details.
             if let Ok(set) = thread.memory().read_word(regs.rdi) {
-                let process = &thread.process;
-                process
-                    .signals
-                    .forget_taken(&self.supervisor.threads, process.pid, set);
+                signalling::forget_taken(&self.supervisor, &thread.process, set);
             }
         }
         let Some(signal) = i32::try_from(signal).ok().filter(|n| (1..=64).contains(n)) else {
@@ -289,7 +274,7 @@ impl Tracer {
     pub(crate) fn deliver_waiting(&mut self, process: &Arc<Process>) {
         for (tid, sent) in self.from_home.take(process.pid) {
             if (1..=64).contains(&sent.signal()) {
-                signals::inject_from_home(&self.supervisor, process, tid, &sent);
+                signalling::inject_from_home(&self.supervisor, process, tid, &sent);
             }
         }
         if let Some(number) = self.from_home.last_number(process.pid) {
@@ -388,7 +373,7 @@ fn take_at_home(
 ) {
     let asking = Arc::clone(supervisor);
     supervisor.helpers.run(Box::new(move || {
-        let info = signals::take_at_home(&thread, signal);
+        let info = signalling::take_at_home(&thread, signal);
         asking.inbox.send(Order::Taken {
             outer: thread.outer,
             received,
