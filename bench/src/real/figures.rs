@@ -39,6 +39,10 @@ impl Figures {
         figures.save().map(|()| figures)
     }
 
+    pub(crate) fn runs(&self) -> &[Measured] {
+        &self.runs
+    }
+
     pub(crate) fn add(&mut self, run: Measured) -> Result<()> {
         let earlier = run.beside(&run.way, &self.runs).cloned();
         self.runs.retain(|other| Some(other) != earlier.as_ref());

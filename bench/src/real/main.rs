@@ -4,12 +4,14 @@
 //! | file | concept |
 //! |---|---|
 //! | `job.rs` | a job, which is a script in `bench/real/` |
+//! | `census.rs` | the further jobs in `bench/census/`, and their table |
 //! | `ideal.rs` | placement at no cost: the yardstick |
 //! | `set_up.rs` | the machines, and a job's command on them |
 //! | `run.rs` | one run, and what is counted of it |
 //! | `reported.rs` | what mosexec says about a run |
 //! | `figures.rs` | all runs, as a table and for the simulator |
 
+mod census;
 mod figures;
 mod ideal;
 mod job;
@@ -37,6 +39,7 @@ use set_up::SetUp;
 struct Options {
     /// Jobs of bench/real, or paths of scripts like those; --server also has the job pool. `debian` is twelve of Debian's packages,
     /// and `debian-NAME` any one
+    #[arg(default_value_if("census", "true", None))]
     #[arg(default_values = ["linux", "leveldb", "ripgrep", "go", "pytest", "search"])]
     #[arg(default_values_if("server", "true", ["linux", "leveldb", "ripgrep", "go", "pytest", "search", "pool"]))]
     jobs: Vec<String>,
@@ -49,19 +52,27 @@ struct Options {
     /// Instead of clusters, an ordinary user's laptop and a server with a better processor, by ssh. One process computes at a time, there
     #[arg(long, conflicts_with_all = ["nodes", "percent"])]
     server: bool,
-    /// The cable between two machines; with --server the default is 10,200
+    /// Instead, the everyday jobs of bench/census under -j, on such a laptop with a server that has nothing but sshd. Times are
+    /// relative to the laptop alone
+    #[arg(long, conflicts_with_all = ["nodes", "percent", "server"])]
+    census: bool,
+    /// The cable between two machines; with --server or --census the default is 10,200
     #[arg(long, value_name = "MS,MBIT", default_value = "0.2,1000")]
-    #[arg(default_value_if("server", "true", "10,200"))]
+    #[arg(
+        default_value_if("server", "true", "10,200"),
+        default_value_if("census", "true", "10,200")
+    )]
     cable: Shape,
     /// Runs of each job, in one new cluster. Without `ideal`, times are relative to `alone`, or else to the stored ideal
     #[arg(
         long,
         value_delimiter = ',',
         default_value = "ideal,first,again,distcc,pump",
-        default_value_if("server", "true", "ideal,first,again,like,wide")
+        default_value_if("server", "true", "ideal,first,again,like,wide"),
+        default_value_if("census", "true", "alone,first,again")
     )]
     ways: Vec<Way>,
-    /// Options of mosexec in place of -j; with --server, further ones
+    /// Options of mosexec in place of -j; with --server or --census, further ones
     #[arg(long, allow_hyphen_values = true)]
     options: Option<String>,
     /// Add the figures of each run to this file, for `simulate --measured`
@@ -82,6 +93,9 @@ impl Options {
     fn set_ups(&self) -> Vec<SetUp> {
         if self.server {
             return vec![SetUp::Server(self.cable)];
+        }
+        if self.census {
+            return vec![SetUp::Census(self.cable)];
         }
         let cluster = |nodes: &u8| match *nodes {
             2 => SetUp::Pair(self.cable),
@@ -114,13 +128,17 @@ fn bench(options: &Options) -> Result<()> {
         nix::unistd::geteuid().is_root(),
         "emulated nodes need network namespaces and cgroups: run this as root"
     );
-    let (unfit, remedy) = match options.server {
-        true => (
-            [Way::Distcc, Way::Pump],
+    let (unfit, remedy): (&[Way], _) = match (options.server, options.census) {
+        (true, _) => (
+            &[Way::Distcc, Way::Pump],
             "distcc and pump need a cluster: leave out --server",
         ),
-        false => (
-            [Way::Like, Way::Wide],
+        (_, true) => (
+            &[Way::Ideal, Way::Like, Way::Wide, Way::Distcc, Way::Pump],
+            "of the census are alone, first and again",
+        ),
+        _ => (
+            &[Way::Like, Way::Wide],
             "like and wide need a server: add --server",
         ),
     };
@@ -128,10 +146,11 @@ fn bench(options: &Options) -> Result<()> {
         !unfit.iter().any(|way| options.ways.contains(way)),
         "the ways {remedy}"
     );
-    let jobs = options
-        .jobs
-        .iter()
-        .map(|name| Job::prepare(name, &options.store));
+    let names = match options.census {
+        true => census::scripts(&options.jobs)?,
+        false => options.jobs.clone(),
+    };
+    let jobs = names.iter().map(|name| Job::prepare(name, &options.store));
     let jobs = Vec::from_iter(jobs.collect::<Result<Vec<_>>>()?.into_iter().flatten());
     if options.prepare {
         return Ok(());
@@ -148,6 +167,13 @@ fn bench(options: &Options) -> Result<()> {
         {
             print!("\n{table}");
         }
+        if options.census {
+            let is_parallel = |name: &str| {
+                jobs.iter()
+                    .any(|job| job.name == name && !job.defines("has_threads"))
+            };
+            print!("\n{}", census::table(figures.runs(), is_parallel));
+        }
     }
     let store = options.store.display();
     ensure!(
@@ -160,7 +186,7 @@ fn bench(options: &Options) -> Result<()> {
 /// Runs a job in each way, and prints the figures. Returns whether all runs under mosexec gave the result of the reference.
 fn compare(job: &Job, set_up: SetUp, options: &Options, figures: &mut Figures) -> Result<bool> {
     let is_asked = |way| options.ways.contains(&way);
-    let reference = match is_asked(Way::Alone) && !is_asked(Way::Ideal) {
+    let reference = match options.census || is_asked(Way::Alone) && !is_asked(Way::Ideal) {
         true => Way::Alone,
         false => Way::Ideal,
     };
@@ -190,7 +216,7 @@ fn compare(job: &Job, set_up: SetUp, options: &Options, figures: &mut Figures) -
         print!("{}", run.lines(&job.name, &ideal));
         if way.uses_mosexec()
             && run.is_right(&ideal)
-            && (options.server || options.figures.is_some())
+            && (set_up.is_server() || options.figures.is_some())
         {
             figures.add(run.measured(&job.name, set_up, &ideal)?)?;
         }
@@ -203,6 +229,9 @@ fn compare(job: &Job, set_up: SetUp, options: &Options, figures: &mut Figures) -
         }
     }
     job.hide_files(&rack)?;
+    if options.census {
+        testbed::server::strip(&rack)?;
+    }
     ours.into_iter()
         .try_fold(true, |are_right, way| Ok(show(way)? && are_right))
 }

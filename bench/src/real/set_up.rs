@@ -30,11 +30,13 @@ pub(crate) enum SetUp {
     Rack { nodes: u8, percent: u8 },
     /// A laptop and a server with a core each: see [`server`].
     Server(Shape),
+    /// The same with like processors, and a [bare](server::strip) server.
+    Census(Shape),
 }
 
 impl SetUp {
     pub(crate) fn is_server(self) -> bool {
-        matches!(self, SetUp::Server(_))
+        matches!(self, SetUp::Server(_) | SetUp::Census(_))
     }
 
     pub(crate) fn describe(self) -> String {
@@ -42,6 +44,7 @@ impl SetUp {
             SetUp::Pair(cable) => format!("2 nodes of one core, {cable}"),
             SetUp::Rack { nodes, percent } => format!("{nodes} nodes of {percent} % of a core"),
             SetUp::Server(cable) => format!("a laptop and a server of one core each, {cable}"),
+            SetUp::Census(cable) => format!("a laptop and a bare server of one core each, {cable}"),
         }
     }
 
@@ -58,7 +61,7 @@ impl SetUp {
                 share: f64::from(percent) / 100.0,
                 link: Link::LOOPBACK,
             },
-            SetUp::Server(cable) => Machines::Server(cable.link()),
+            SetUp::Server(cable) | SetUp::Census(cable) => Machines::Server(cable.link()),
         }
     }
 
@@ -69,7 +72,7 @@ impl SetUp {
                 let cpus = (0..nodes).map(|_| Cpu::share(f64::from(percent) / 100.0));
                 Rack::start(cpus.collect::<Result<_>>()?, None)
             }
-            SetUp::Server(cable) => {
+            SetUp::Server(cable) | SetUp::Census(cable) => {
                 let rack = Rack::without_daemons(two_counted_cores()?, Some(cable))?;
                 server::set_up(&rack).map(|()| rack)
             }
@@ -88,6 +91,7 @@ impl SetUp {
         let given = options.options.as_deref();
         match self {
             SetUp::Server(_) => on_laptop(server::command(rack, &timeout), rack, job, way, given),
+            SetUp::Census(_) => in_census(server::command(rack, &timeout), rack, job, way, given),
             _ => in_cluster(rack.command(HOME, &timeout), rack, job, way, given),
         }
     }
@@ -138,18 +142,10 @@ fn on_laptop(
     options: Option<&str>,
 ) -> Result<Command> {
     server::set_processors(rack, way == Way::Like)?;
-    let script = rack.work().join("job.sh");
-    let code = if way.uses_mosexec() {
-        UNDER_MOSEXEC
-    } else {
-        "run"
-    };
-    fs::write(&script, job.as_one_script(code)?)?;
-    chown(&script, Some(server::USER), None)?;
     if way == Way::Ideal {
         command.args(["ssh", server::NAME]);
     }
-    command.args(["bash", "-e"]).arg(script);
+    add_script(&mut command, rack, job, way)?;
     let width = match way {
         Way::Wide => "-j".to_owned(),
         _ => {
@@ -168,4 +164,39 @@ fn on_laptop(
     );
     command.env("OPTIONS", options);
     Ok(command)
+}
+
+fn in_census(
+    mut command: Command,
+    rack: &Rack,
+    job: &Job,
+    way: Way,
+    options: Option<&str>,
+) -> Result<Command> {
+    add_script(&mut command, rack, job, way)?;
+    let host = match job.defines("has_threads") {
+        true => format!("--ssh {}", server::NAME),
+        false => String::new(),
+    };
+    command
+        .env(
+            "OPTIONS",
+            format!("-j {host} {}", options.unwrap_or_default()),
+        )
+        .env("HOMENODE_SSH_HOSTS", server::NAME);
+    Ok(command)
+}
+
+/// Has a `command` of the laptop's user run the job.
+fn add_script(command: &mut Command, rack: &Rack, job: &Job, way: Way) -> Result<()> {
+    let script = rack.work().join("job.sh");
+    let code = if way.uses_mosexec() {
+        UNDER_MOSEXEC
+    } else {
+        "run"
+    };
+    fs::write(&script, job.as_one_script(code)?)?;
+    chown(&script, Some(server::USER), None)?;
+    command.args(["bash", "-e"]).arg(script);
+    Ok(())
 }

@@ -55,6 +55,19 @@ pub fn set_up(rack: &Rack) -> Result<()> {
     Ok(())
 }
 
+/// Leaves the server nothing in `/usr` but sshd, a shell and the basic tools. No script of the rack runs there afterwards.
+///
+/// # Errors
+/// This is no Debian, or the copies cannot be made.
+pub fn strip(rack: &Rack) -> Result<()> {
+    let script = r"umask 022; mkdir /run/bare; mount -t tmpfs -o mode=755 none /run/bare
+        tools=$(dpkg -L dash coreutils findutils grep sed gzip tar openssh-server | grep -E '/(s?bin|lib/openssh)/.')
+        libraries=$(ldd $tools 2> /dev/null | grep -o '/[^ ]* ' || true)
+        printf '%s\n' $tools $libraries | sed -E 's|^(/usr)?|/usr|' | sort -u | xargs cp -L --parents -t /run/bare
+        mount --bind /run/bare/usr /usr";
+    rack.sh(FAR, script).map(drop)
+}
+
 /// Gives the laptop a [lesser processor](hardware::lesser_processor) than the server has, or the same.
 ///
 /// # Errors

@@ -356,6 +356,7 @@ mod tests {
             bound: false,
             rests: Some(1.0 / 3.0),
             tied: false,
+            cores: 1.0,
             better: None,
             sharing: Some("s".repeat(TEXT_BYTES_MAX)),
             cpu: 1.0 / 3.0,
