@@ -398,7 +398,7 @@ print(len(list(every)), os.sched_getaffinity(0) == every)
 END
         job /usr/bin/python3 pins.py"#;
     each_prints(77, &[(python, "77 True")]);
-    each_prints(1, &[(python, "1 True")]);
+    each_prints(3, &[(python, "3 True")]);
 }
 
 #[test]

@@ -141,3 +141,42 @@ fn a_write_that_fails_late_is_reported_by_the_next_program() {
     let said = Cluster::of(2, "").node(1).script(&job);
     assert_eq!(said.status, 74, "{said:?}");
 }
+
+/// A handler that calls restart_syscall(2) continues the interrupted call, as the kernel does after a signal that another thread has taken.
+const RESTARTS: &str = r#"
+#include <linux/futex.h>
+#include <poll.h>
+#include <signal.h>
+#include <stdio.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+static struct pollfd input = {0, POLLIN};
+static struct timespec end = {1L << 32};
+static int word;
+static long call[7];
+static long make(long nr) { return syscall(nr, call[1], call[2], call[3], call[4], call[5], call[6]); }
+static void restart(int signal) { printf("%ld\n", make(SYS_restart_syscall)); fflush(stdout); _exit(0); }
+int main(int count, char **words) {
+    long polls[7] = {SYS_poll, (long)&input, 1, -1};
+    long waits[7] = {SYS_futex, (long)&word, FUTEX_WAIT_BITSET_PRIVATE, 0, (long)&end, 0, FUTEX_BITSET_MATCH_ANY};
+    for (int i = 0; i < 7; i++) call[i] = count > 1 ? waits[i] : polls[i];
+    signal(SIGUSR1, restart);
+    return make(call[0]);
+}"#;
+
+#[test]
+fn a_wait_that_the_kernel_has_restarted_keeps_no_process_at_home() {
+    let cluster = Cluster::of(1, "");
+    std::fs::write(cluster.node(1).directory().join("restarts.c"), RESTARTS)
+        .expect("a file of our own");
+    let script = r#"gcc -o restarts restarts.c; mkfifo input; exec 3<> input
+        calls() { until grep -q "^$1 " /proc/$!/syscall; do sleep 0.02; done; }
+        moves() {
+            mosexec --embedded 2 -- ./restarts $2 < input &
+            until [ /proc/$!/exe -ef restarts ]; do sleep 0.02; done
+            calls $1; kill -USR1 $!; calls 219; migrate $! 2 && echo moved
+        }
+        moves 202 futex; kill $!; moves 7; echo >&3; wait $!"#;
+    assert_eq!(cluster.node(1).script(script).ok(), "moved\nmoved\n1\n");
+}

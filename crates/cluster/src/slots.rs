@@ -24,7 +24,7 @@ use crate::learned::{Entry, Run, Usage, next_peak};
 use crate::load::NodeId;
 use crate::nodes::{Counts, Nodes, Offer, Terms};
 use crate::program::{Executable, Program};
-use crate::tuning::STARTED_SECONDS;
+use crate::tuning::{STARTED_SECONDS, SUCCESSOR_WITHIN};
 pub use budget::{Budget, Group};
 use kinds::{Expected, Kinds};
 pub use occupancy::Occupancy;
@@ -62,8 +62,9 @@ pub struct Slots {
     /// Processes that are not to wait for the next round, and when that is.
     urgent: BTreeSet<Pid>,
     next_round: Duration,
-    /// When a new program has last got a slot.
-    last_placement: Option<Duration>,
+    /// Until when new programs are expected to take the free slots, and whether a program has just freed one.
+    placing_until: Duration,
+    has_freed_slot: bool,
     has_forked_since_offer: bool,
     /// Whether a process has got a slot since then while another had one.
     has_overlapped_since_offer: bool,
@@ -89,7 +90,8 @@ impl Slots {
             probes: BTreeSet::new(),
             urgent: BTreeSet::new(),
             next_round: Duration::ZERO,
-            last_placement: None,
+            placing_until: Duration::ZERO,
+            has_freed_slot: false,
             has_forked_since_offer: false,
             has_overlapped_since_offer: false,
             ended_cpu: 0.0,
@@ -151,6 +153,9 @@ impl Slots {
 
     /// Decides what follows from the events so far. A process that `may_wait` does not start on a full home.
     pub fn steps(&mut self, may_wait: impl Fn(Pid) -> bool, now: Duration) -> Vec<Step> {
+        if take(&mut self.has_freed_slot) {
+            self.placing_until = self.placing_until.max(now + SUCCESSOR_WITHIN);
+        }
         let mut steps = Vec::new();
         self.round(now, &mut steps);
         self.place_waiting(may_wait, now, &mut steps);
@@ -278,6 +283,7 @@ impl Slots {
         self.waiting.retain(|other| *other != pid);
         let process = self.processes.remove(&pid)?;
         self.nodes.reserve(process.node, -process.reserved);
+        self.has_freed_slot |= process.is_admitted;
         if process.computes() {
             self.ended_cpu += process.usage.cpu;
         }
@@ -288,7 +294,8 @@ impl Slots {
         if (process.has_executed || has_ended) && process.state != State::Waiting {
             let run = process.run(self.nodes.home);
             // The next job needs to know neither helpers nor wrappers.
-            let is_lesson = process.parent.is_none() || run.is_measured || run.usage.may_compute();
+            let is_command = process.parent.is_none() && self.nodes.options.places;
+            let is_lesson = is_command || run.is_measured || run.usage.may_compute();
             match process.has_executed {
                 true => self
                     .kinds

@@ -71,6 +71,8 @@ pub(crate) const LOGIN_SECONDS: f64 = 0.5;
 pub const ROUND: Duration = Duration::from_secs(1);
 /// Time after a placement in which further ones are expected. Those even out the load more cheaply than moves.
 pub(crate) const PLACING_FOR: Duration = Duration::from_secs(2);
+/// The same after the end of a program that was placed: its build is about to start the next.
+pub(crate) const SUCCESSOR_WITHIN: Duration = Duration::from_millis(500);
 /// The backoff: the pause after a process's first attempt to move, its factor for each further one, and its limit. The first pause
 /// is also the time in which a guest fills its caches.
 pub(crate) const PAUSE_MIN: Duration = Duration::from_secs(1);

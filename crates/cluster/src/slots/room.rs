@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::process::Process;
 use super::{Pid, Slots, spare_work};
 use crate::nodes::Counts;
-use crate::tuning::{ASSUMED_BYTES, STARVED_AFTER};
+use crate::tuning::{ASSUMED_BYTES, PLACING_FOR, STARVED_AFTER};
 
 impl Process {
     fn expected_memory(&self) -> u64 {
@@ -82,7 +82,7 @@ impl Slots {
         let is_admitted = self.admit_at_home(memory, &held, || may_wait, now);
         if is_admitted {
             self.give_slot(pid, self.nodes.home, memory, now);
-            self.last_placement = Some(now);
+            self.placing_until = now + PLACING_FOR;
         }
         is_admitted
     }

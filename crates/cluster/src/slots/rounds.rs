@@ -14,9 +14,7 @@ use crate::grants::Claim;
 use crate::learned::Usage;
 use crate::load::NodeId;
 use crate::nodes::Counts;
-use crate::tuning::{
-    LONG_SECONDS, PAUSE_MIN, PLACING_FOR, ROUND, SLOWEST_HOST, STARTED_SECONDS, WORKS_SECONDS,
-};
+use crate::tuning::{LONG_SECONDS, PAUSE_MIN, ROUND, SLOWEST_HOST, STARTED_SECONDS, WORKS_SECONDS};
 
 /// A running process that is to move.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -200,7 +198,7 @@ impl Slots {
         };
         let mut workers = self.count(|it| it.pool() == pool && counts(it));
         let (mut taken, mut nodes) = (taken.clone(), Cow::Borrowed(&self.nodes));
-        let is_job_placing = self.last_placement.is_some_and(|at| now < at + PLACING_FOR);
+        let is_job_placing = now < self.placing_until;
         let mut plan = Vec::new();
         for (pid, process) in processes() {
             let (usage, threads) = (self.outlook(model(process)), process.threads());

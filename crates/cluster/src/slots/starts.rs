@@ -14,7 +14,7 @@ use crate::learned::Usage;
 use crate::load::NodeId;
 use crate::nodes::Counts;
 use crate::program::{Executable, Program};
-use crate::tuning::LONG_SECONDS;
+use crate::tuning::{LONG_SECONDS, PLACING_FOR};
 
 /// Most waiting processes for which hosts are prepared at once. Each is compared with all nodes at each event.
 const EXAMINED_MAX: usize = 32;
@@ -162,7 +162,7 @@ impl Slots {
                 }
                 Some(_) if self.is_waiting(pid) => self.set_state(pid, State::Unplaced, Some(now)),
                 Some(_) => {
-                    self.last_placement = Some(now);
+                    self.placing_until = now + PLACING_FOR;
                     self.note_start(pid, now);
                 }
             }

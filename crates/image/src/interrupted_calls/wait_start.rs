@@ -10,7 +10,8 @@ use sys::ptrace;
 
 use crate::interrupted_calls::socket_timeout::Socket;
 use crate::interrupted_calls::{
-    Unfinished, arguments, hexadecimal, is_limited, now_ns, of_call, of_socket, says_how_long,
+    FOREVER, Rest, Unfinished, arguments, from_its_arguments, hexadecimal, is_limited, now_ns,
+    of_call, of_socket, says_how_long,
 };
 
 /// A wait that was observed while the thread was in it.
@@ -63,12 +64,16 @@ pub fn of_blocked(tid: i32) -> Option<Seen> {
 fn of_blocked_in(tid: i32, call: &str) -> Option<Unfinished> {
     let mut words = call.split_whitespace();
     let nr: u32 = words.next()?.parse().ok()?;
-    if !is_limited(nr) {
+    let is_restarted = i64::from(nr) == libc::SYS_restart_syscall;
+    if !is_restarted && !is_limited(nr) {
         return None;
     }
     let mut args = [0; 6];
     for arg in &mut args {
         *arg = hexadecimal(words.next()?)?;
+    }
+    if is_restarted {
+        return of_restarted(tid, &args);
     }
     let since_ns = || {
         // Read the clock after the sleep time, which may take a while: a late start makes the wait
@@ -83,6 +88,15 @@ fn of_blocked_in(tid: i32, call: &str) -> Option<Unfinished> {
     }
     let limit = Socket::of(tid, nr, &args)?.limit()?;
     of_socket(nr, limit, since_ns())
+}
+
+/// Returns the wait of a thread that sleeps in restart_syscall(2), if its arguments describe all of it. A thread gets there without a
+/// stop when a signal wakes it, and another thread takes the signal. Only the kernel's function still names the call.
+fn of_restarted(tid: i32, args: &[u64; 6]) -> Option<Unfinished> {
+    let function = sys::proc_text::read(format!("/proc/{tid}/wchan")).ok()?;
+    let calls = [("poll", libc::SYS_poll), ("futex", libc::SYS_futex)];
+    let (_, nr) = calls.iter().find(|(name, _)| function.contains(name))?;
+    (!says_how_long(*nr as u32, args)).then(|| Unfinished::new(*nr as u32, Rest::Until(FOREVER)))
 }
 
 /// Returns how long a sleeping thread has not run, by the scheduler's clock: the entries of both
@@ -124,9 +138,18 @@ fn waited_ns(tid: i32) -> Option<u64> {
 pub fn of_stopped(tid: i32, seen: Option<Seen>) -> Option<Unfinished> {
     // ESRCH: the thread has ended. Read the registers first: this fails unless the thread is
     // stopped.
-    let regs = ptrace::registers(tid).ok()?;
+    let mut regs = ptrace::registers(tid).ok()?;
     let nr = u32::try_from(regs.orig_rax).ok()?;
     let seen = seen.and_then(|seen| seen.if_of(tid));
+    if i64::from(nr) == libc::SYS_restart_syscall
+        && let Some(wait) = seen.filter(|it| it.rest == Rest::Until(FOREVER))
+    {
+        regs.orig_rax = wait.nr.into();
+        from_its_arguments(&mut regs);
+        // ESRCH: killed meanwhile.
+        let _ = ptrace::set_registers(tid, &regs);
+        return None;
+    }
     // For other calls the kernel keeps no remaining time: it repeats them from their arguments.
     let is_wait =
         seen.is_some_and(|seen| seen.nr == nr) || regs.rax as i64 == ERESTART_RESTARTBLOCK;
