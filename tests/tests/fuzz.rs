@@ -26,11 +26,8 @@ fn campaign_more_seeds() {
     const KNOWN: u64 = 807;
     /// It waits for any of two ended children. Their order depends on when the kernel takes one from an ended thread.
     const RACY: u64 = 1361;
-    /// The sleep between a signal and a write fails, so the read may see either first.
-    const UNORDERED: [u64; 2] = [1288, 1601];
     for first in (41..2000).step_by(40) {
-        let seeds = (first..first + 40)
-            .filter(|seed| ![KNOWN, RACY].contains(seed) && !UNORDERED.contains(seed));
+        let seeds = (first..first + 40).filter(|seed| ![KNOWN, RACY].contains(seed));
         check(&seeds.map(generate).collect::<Vec<_>>());
     }
 }

@@ -89,6 +89,13 @@ impl Gen {
         self.call_shown(name, nr, Shown::Number, arguments)
     }
 
+    /// Gives the last call this `pointer` as its first argument, in place of a wild one.
+    pub(crate) fn tame_first_argument(&mut self, pointer: Value) {
+        if let Some(What::Call { arguments, .. }) = self.ops.last_mut().map(|op| &mut op.what) {
+            arguments[0] = pointer;
+        }
+    }
+
     pub(crate) fn call_shown(
         &mut self,
         name: &'static str,

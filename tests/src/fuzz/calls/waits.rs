@@ -22,6 +22,8 @@ pub(super) const CALLS: Calls = &[
 fn sleep(g: &mut Gen, milliseconds: u64) {
     let time = g.words(&[0.into(), (milliseconds * 1_000_000).into()]);
     g.call("nanosleep", SYS_nanosleep, &[time, 0.into()]);
+    // It orders what two processes do, so it must not fail.
+    g.tame_first_argument(time);
 }
 
 fn pipe(g: &mut Gen) -> (Value, Value) {
