@@ -6,7 +6,7 @@ use crate::explanation::Figures;
 use crate::load::{NodeId, shares};
 use crate::nodes::{Nodes, Rivals};
 use crate::tuning::{
-    COLD, IDLE_SHARE, OWN_PRIORITY, SHARED, STAYS, THRASHING, TRIAL_SECONDS, WAY_BACK,
+    COLD, IDLE_SHARE, OWN_PRIORITY, SERVING_MAX, SHARED, STAYS, THRASHING, TRIAL_SECONDS, WAY_BACK,
 };
 
 /// What a process can expect of one node. Times are seconds.
@@ -205,7 +205,13 @@ fn left_at_home(request: &Request<'_>, nodes: &Nodes) -> f64 {
         return cores;
     }
     let busy = |host| request.taken.on(host).min(nodes.cores(host));
-    (cores - nodes.serving_cores(nodes.hosts().map(busy).sum())).max(0.0)
+    let busy: f64 = nodes.hosts().map(busy).sum();
+    let serving = match request.is_running() {
+        // What home has spent includes moves, which end. Otherwise each move would call for the next.
+        true => busy * distance::serving(0.0, &request.usage.rate()).min(SERVING_MAX),
+        false => nodes.serving_cores(busy),
+    };
+    (cores - serving).max(0.0)
 }
 
 /// Time that the data of a run on host `id` take at its share of the rate, if home's other guests move as much. Those of

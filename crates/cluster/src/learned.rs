@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::distance;
 use crate::link::Traffic;
 use crate::program::Program;
-use crate::tuning::{KEPT, RUNS};
+use crate::tuning::{KEPT, RUNS, SERVING_MAX};
 
 /// Most programs that are remembered. Beyond that, those not seen for longest are forgotten.
 pub const PROGRAMS_MAX: usize = 4096;
@@ -35,7 +35,7 @@ pub struct Usage {
 impl Usage {
     /// Whether serving the run as a guest costs home less than half of what running it does.
     pub(crate) fn computes(&self) -> bool {
-        self.cpu >= 2.0 * distance::serving(1.0 + self.children, &self.traffic)
+        SERVING_MAX * self.cpu >= distance::serving(1.0 + self.children, &self.traffic)
     }
 
     /// Whether it would be worth a host if it had no traffic.

@@ -11,7 +11,9 @@ use crate::learned::PROGRAMS_MAX;
 use crate::link::Link;
 use crate::load::{Load, NodeId};
 use crate::program::Executable;
-use crate::tuning::{FED_MAX, LEAVE_ABOVE, RETRY_HOST_AFTER, SERVED_AT_FIRST, STARTING_SHARE};
+use crate::tuning::{
+    FED_MAX, LEAVE_ABOVE, RETRY_HOST_AFTER, SERVED_AT_FIRST, SERVING_MAX, STARTING_SHARE,
+};
 
 /// What a node offers a job.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -323,9 +325,9 @@ impl Nodes {
         self.best_link.map(Route::new)
     }
 
-    /// Cores of home that one busy core of a host takes. A program that [computes](crate::learned::Usage::computes) takes at most half of one.
+    /// Cores of home that one busy core of a host takes.
     fn serving(&self) -> f64 {
-        ((self.served + SERVED_AT_FIRST.0) / (self.computed + SERVED_AT_FIRST.1)).min(0.5)
+        ((self.served + SERVED_AT_FIRST.0) / (self.computed + SERVED_AT_FIRST.1)).min(SERVING_MAX)
     }
 
     /// Cores of home that so many `busy` cores of hosts take.

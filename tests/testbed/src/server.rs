@@ -61,7 +61,7 @@ pub fn set_up(rack: &Rack) -> Result<()> {
 /// This is no Debian, or the copies cannot be made.
 pub fn strip(rack: &Rack) -> Result<()> {
     let script = r"umask 022; mkdir /run/bare; mount -t tmpfs -o mode=755 none /run/bare
-        tools=$(dpkg -L dash coreutils findutils grep sed gzip tar openssh-server | grep -E '/(s?bin|lib/openssh)/.')
+        tools=$(dpkg -L dash coreutils findutils grep sed gzip tar openssh-server | grep -E '^/(usr/)?(s?bin|lib/openssh)/.')
         libraries=$(ldd $tools 2> /dev/null | grep -o '/[^ ]* ' || true)
         printf '%s\n' $tools $libraries | sed -E 's|^(/usr)?|/usr|' | sort -u | xargs cp -L --parents -t /run/bare
         mount --bind /run/bare/usr /usr";

@@ -144,6 +144,16 @@ fn a_refused_move_is_tried_less_and_less_often_but_a_stop_is_forgotten() {
 }
 
 #[test]
+fn what_home_spends_on_moves_drives_no_further_worker_away() {
+    let mut world = World::new(offers(2, Link::LOOPBACK), false);
+    world.fork(2..14);
+    world.attempts(3, Outcome::Arrived);
+    world.job.0.offer(&world.offers, Terms::default(), 0.95);
+    assert_eq!(world.job.moves_at(world.now + PAUSE_MAX), []);
+    assert_eq!(world.job.spread(), [6, 6]);
+}
+
+#[test]
 fn a_parent_that_forks_its_workers_before_it_has_left_stays() {
     let mut job = Job::new(&offers(2, Link::LOOPBACK), true);
     job.spawn([2], "pylint").steps();
