@@ -120,13 +120,11 @@ pub(crate) fn estimate(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> Opti
         _ => false,
     };
     let is_cold = |executable| !request.is_running() && !nodes.has_files(id, executable);
+    let arrives = !is_here || !request.is_running();
     let factors = [
         (request.executable.is_some_and(is_cold), COLD),
         (is_shared || request.pool.on(id) >= cores, SHARED),
-        (
-            !(is_here && request.is_running()) && !has_memory(id, request, nodes),
-            THRASHING,
-        ),
+        (arrives && !has_memory(id, request, nodes), THRASHING),
     ];
     let applying = factors.iter().filter(|(applies, _)| *applies);
     // Workers that get their first slots are dealt out evenly.

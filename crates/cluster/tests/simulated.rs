@@ -99,7 +99,6 @@ fn crowd(nodes: usize, cores: u16, programs: usize, cpu: f64, memory: u64) -> Pl
                     memory,
                     traffic: Traffic::of_round_trips(50.0),
                     features,
-                    ..Need::default()
                 },
             })
             .collect(),

@@ -199,7 +199,11 @@ impl Sampler {
 
     /// Process `pid` is stopped at its execve. Returns where its program starts, unless it needs a slot.
     pub(super) fn executed(&mut self, pid: i32, birth: &Birth) -> Option<Decision> {
-        let program = self.samples_all.then(|| program(pid)).unwrap_or_default();
+        let program = if self.samples_all {
+            program(pid)
+        } else {
+            Default::default()
+        };
         let decision = self.report(|slots, now| slots.executed(pid, program, birth, now));
         self.watch(pid, |sampler| sampler.cpu_seconds(pid));
         // A program that earlier jobs have run may leave before one of its processes has shown its files.

@@ -89,9 +89,9 @@ impl Placement {
             (Some(Why::NamedHost), Some((host, name)), _) => {
                 self.named.start(pid, name, &host);
                 let cpus = self.cpus.allowed_on(&host);
-                self.parallelism
-                    .as_mut()
-                    .map(|all| all.counts_host(pid, cpus));
+                if let Some(all) = &mut self.parallelism {
+                    all.counts_host(pid, cpus);
+                }
                 Some(Ok(host))
             }
             (Some(Why::Inherited), _, Some(deputy)) => Some(Ok(Arc::clone(&deputy.host))),
