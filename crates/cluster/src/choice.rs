@@ -1,7 +1,7 @@
 //! Why does a process run where it does? This file has the whole answer, and `mosps --why` prints it.
 //!
-//! [`choose`] goes through the rules in their order. If none applies, the process goes where it finishes soonest, by the
-//! [cost model](crate::cost). Options and obstacles are only data here.
+//! `choose` goes through the rules in their order. If none applies, the process goes where it finishes soonest, by the
+//! cost model in `cost.rs`. Options and obstacles are only data here.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

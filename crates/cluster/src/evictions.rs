@@ -1,7 +1,7 @@
 //! The moves that the node daemon orders itself, because their cause concerns all jobs: a node drains, or runs out of memory.
 //!
 //! In this order: guests of a home that drains; guests of a node that drains; whatever must go so that memory suffices
-//! ([`ushering`](crate::ushering)). Where they go is for the [chooser](crate::choice).
+//! (`ushering.rs`). Where they go is for the [chooser](crate::choice).
 
 use std::time::Duration;
 

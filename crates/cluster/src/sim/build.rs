@@ -1,4 +1,4 @@
-//! Parallel builds: jobs whose compilers are placed by the product's [`Slots`].
+//! Parallel builds: jobs whose compilers are placed by the product's [`Slots`](crate::slots::Slots).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
