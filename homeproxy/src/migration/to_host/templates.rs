@@ -4,6 +4,7 @@
 //! has stopped, and takes only the pages along that differ. So a template that is out of date costs time, but is never wrong.
 
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, Weak, mpsc};
 use std::time::{Duration, Instant};
@@ -22,7 +23,7 @@ use crate::job::Job;
 use crate::process::deputy::Deputy;
 use crate::process::parts::{AtHome, Fate, Part};
 
-/// Time for which a host keeps a template that no guest uses: the next pool may follow.
+/// Time for which a host keeps the current template if no guest uses it: the next pool may follow.
 const UNUSED_MAX: Duration = Duration::from_secs(10);
 /// Longest time until a host opens the lane for a template.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,6 +36,8 @@ pub(crate) struct Template {
     pub(crate) index: Index,
     /// Whether a body could not be made of it.
     has_failed: AtomicBool,
+    /// Its end wakes the thread that keeps the template's lane open.
+    _kept: mpsc::Sender<Infallible>,
 }
 
 /// The templates of a job.
@@ -51,13 +54,18 @@ pub(crate) struct Templates {
 struct OnHost {
     /// Held while a template is sent: the other members wait for it.
     sending: Mutex<()>,
-    current: Mutex<Weak<Template>>,
+    current: Mutex<Option<Arc<Template>>>,
 }
 
 impl OnHost {
     fn current(&self) -> Option<Arc<Template>> {
-        let current = lock(&self.current).upgrade();
+        let current = lock(&self.current).clone();
         current.filter(|template| !template.has_failed.load(SeqCst))
+    }
+
+    /// Drops `template` if it is still the current one.
+    fn retire(&self, template: &Weak<Template>) {
+        lock(&self.current).take_if(|current| Arc::as_ptr(current) == template.as_ptr());
     }
 }
 
@@ -119,31 +127,26 @@ impl Templates {
         drop(base);
         let kib = index.bytes() >> 10;
         tracing::info!("node {} has a template of {kib} KiB", host.name);
+        let (kept, dropped) = mpsc::channel();
         let template = Arc::new(Template {
             number,
             index,
             has_failed: false.into(),
+            _kept: kept,
         });
-        *lock(&order.on_host.current) = Arc::downgrade(&template);
+        let (watched, mut used) = (Arc::downgrade(&template), Instant::now());
+        *lock(&order.on_host.current) = Some(Arc::clone(&template));
         // The receiver waits until the lane fails.
-        let _ = order.sent.send(Arc::clone(&template));
-        await_disuse(template, host);
-    }
-}
-
-/// Returns when nobody has referenced a template for some time, and nobody can any more; or when its host is lost.
-fn await_disuse(mut template: Arc<Template>, host: &Host) {
-    let mut used = Instant::now();
-    while !host.is_lost() {
-        if Arc::strong_count(&template) > 1 {
-            used = Instant::now();
-        } else if used.elapsed() > UNUSED_MAX {
-            match Arc::try_unwrap(template) {
-                Ok(_) => return,
-                Err(in_use) => template = in_use,
+        let _ = order.sent.send(template);
+        while dropped.recv_timeout(CHECK_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout)
+            && !host.is_lost()
+        {
+            if watched.strong_count() > 1 {
+                used = Instant::now();
+            } else if used.elapsed() > UNUSED_MAX {
+                order.on_host.retire(&watched);
             }
         }
-        std::thread::sleep(CHECK_INTERVAL);
     }
 }
 
