@@ -3,6 +3,9 @@
 //! `process_vm_readv` and `process_vm_writev` do the work. They are stricter than the kernel is
 //! with a program's own calls: they do not let a stack grow, and do not read write-only memory. So
 //! accesses that they refuse are checked again.
+//!
+//! `process_vm_readv` also pins each page, for which Linux 5.19 and later give the process a copy of
+//! its own. So data that a forked process may share with others are read by `/proc/PID/mem`.
 
 pub(crate) mod page_stage;
 pub(crate) mod process;
@@ -25,6 +28,10 @@ use zerocopy::{FromBytes, Immutable, IntoBytes};
 use crate::coherence::spaces::Apart;
 use crate::host_tid::HostTid;
 use process::AddressSpace;
+
+/// Fewest bytes that count as data, and not as the arguments of a call; and fewest for which the text of all mappings is worth reading.
+const DATA_BYTES_MIN: usize = 512;
+const LISTED_BYTES_MIN: usize = 64 << 10;
 
 /// Files under `/proc` for a process's memory, opened when first needed.
 #[derive(Default)]
@@ -122,8 +129,29 @@ impl BodyMemory<'_> {
         Some(done)
     }
 
+    /// Reads as much of one readable mapping as is there, without ending the sharing of its pages.
+    fn read_inherited(&self, at: u64, into: &mut [u8]) -> usize {
+        let listed = || {
+            let all = image::capture::maps::read(self.outer.raw()).ok()?;
+            let line = all.into_iter().find(|line| (line.start..line.end).contains(&at))?;
+            (line.prot & libc::PROT_READ != 0).then_some(line.end)
+        };
+        let end = match self.area(at) {
+            Ok(area) => area.filter(|area| area.readable).map(|area| area.end),
+            Err(_) if into.len() >= LISTED_BYTES_MIN => listed(),
+            Err(_) => None,
+        };
+        end.map_or(0, |end| {
+            let bytes = (end - at).min(into.len() as u64) as usize;
+            self.read_by_force(at, &mut into[..bytes])
+        })
+    }
+
     fn read_plain(&self, at: u64, into: &mut [u8]) -> usize {
-        let mut got = 0;
+        let mut got = match into.len() >= DATA_BYTES_MIN && self.space.may_share_pages() {
+            true => self.read_inherited(at, into),
+            false => 0,
+        };
         while got < into.len() {
             got += vm::read(
                 self.outer.raw(),

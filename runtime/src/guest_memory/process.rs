@@ -45,6 +45,8 @@ pub(super) struct AddressSpace {
     pub(super) apart: Option<Apart>,
     pages: Pages,
     vdso: Range<u64>,
+    /// It has been forked, or has come by a fork or from a template.
+    has_kin: AtomicBool,
     /// Some of the memory may have a memory policy.
     has_policies: AtomicBool,
     /// The program may have protection keys.
@@ -94,6 +96,7 @@ impl ProcessMemory {
                 _ => Pages::coming(),
             },
             vdso: vdso::place(image),
+            has_kin: (image.departure != 0).into(),
             has_policies: has_policies.into(),
             has_keys: (!image.keys.are_none()).into(),
             ..AddressSpace::default()
@@ -231,9 +234,15 @@ impl ProcessMemory {
 }
 
 impl AddressSpace {
+    /// Whether other processes may have some of its pages, until one of them writes.
+    pub(super) fn may_share_pages(&self) -> bool {
+        self.has_kin.load(SeqCst)
+    }
+
     /// Records a fork, and returns the child's copy.
     fn copy(&self) -> AddressSpace {
         self.sharing.count_fork();
+        self.has_kin.store(true, SeqCst);
         let apart = self.apart.as_ref().map(|own| {
             let copy = Apart::new(&own.coherence);
             *lock(&copy.read_only) = lock(&own.read_only).clone();
@@ -242,6 +251,7 @@ impl AddressSpace {
         AddressSpace {
             apart,
             vdso: self.vdso.clone(),
+            has_kin: true.into(),
             has_policies: self.has_policies.load(SeqCst).into(),
             has_keys: self.has_keys.load(SeqCst).into(),
             ..AddressSpace::default()
