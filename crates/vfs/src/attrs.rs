@@ -49,6 +49,11 @@ impl Attrs {
         (self.0[LINKS_AND_USER] >> 32) as u32
     }
 
+    /// The group.
+    pub fn gid(&self) -> u32 {
+        self.0[GROUP_AND_MODE] as u32
+    }
+
     /// Number of its names.
     pub fn links(&self) -> u32 {
         self.0[LINKS_AND_USER] as u32

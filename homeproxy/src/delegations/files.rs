@@ -16,6 +16,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use image::process_state::mapped_files::{self, Digests};
+use nix::errno::Errno;
 use nix::sys::inotify::{AddWatchFlags as Events, WatchDescriptor};
 use nix::unistd::{AccessFlags, Whence, access, geteuid, lseek};
 use sys::limits;
@@ -144,6 +145,16 @@ fn age(attrs: &Attrs) -> Duration {
 /// Whether a lease can show that nobody writes the file.
 fn is_own(attrs: &Attrs) -> bool {
     [0, attrs.uid()].contains(&geteuid().as_raw()) && !is_unmapped(attrs)
+}
+
+/// Whether another user's file at `path` is delegated without a lease. The job must not be able to write it, and other
+/// writers than root must have left it alone for a while.
+fn is_trusted(path: &CStr, attrs: &Attrs) -> bool {
+    let writers = attrs.mode() & (libc::S_IWGRP | libc::S_IWOTH);
+    let is_of_system = (attrs.uid() == 0 || is_unmapped(attrs))
+        && (writers == 0 || writers == libc::S_IWGRP && attrs.gid() == 0);
+    (writers == 0 || access(path, AccessFlags::W_OK) == Err(Errno::EACCES))
+        && (is_of_system || age(attrs) >= TRUSTED)
 }
 
 /// Whether its owner is outside our user namespace, as root is for a rootless container.
@@ -301,14 +312,12 @@ impl Files {
         is_kept: impl FnOnce(&Files, &File) -> bool,
     ) -> Option<Inode> {
         let is_own = is_own(before);
-        let is_of_system = before.uid() == 0 || is_unmapped(before);
-        let is_trusted = before.mode() & 0o022 == 0 && (is_of_system || age(before) >= TRUSTED);
         let is_overlay = self
             .mounts
             .get(before.mount())
             .filter(|mount| mount.term.is_none())?
             .is_overlay;
-        ((is_own || is_trusted) && !self.is_shared(&path)).then_some(())?;
+        ((is_own || is_trusted(&path, before)) && !self.is_shared(&path)).then_some(())?;
         let (file, watcher) = (mapped_files::open(os(&path)).ok()?, self.watcher()?);
         let is_kept = is_kept(self, &file);
         let watch = match (is_own, is_kept) {
