@@ -1,5 +1,5 @@
 //! Programs that can trace others, as debuggers and strace do, or that make a process which traces
-//! them: LeakSanitizer, which AddressSanitizer includes. Also programs that ask on which CPU they run.
+//! them: LeakSanitizer, which AddressSanitizer includes. Also programs that ask on which CPU they run, and those with libuv.
 
 use std::collections::HashMap;
 use std::fs::{File, Metadata};
@@ -28,6 +28,8 @@ struct Imports {
     leak_check: bool,
     /// getcpu(2), or restartable sequences.
     cpu_number: bool,
+    /// The event loop of libuv, directly or by Node's library.
+    libuv: bool,
 }
 
 /// Executables that a job has run, and what they import. A check takes long, and processes wait for
@@ -60,6 +62,12 @@ impl Known {
     /// Returns whether that program asks on which CPU it runs. Misses what only its libraries do.
     pub(crate) fn reads_cpu_number(&self, pid: i32) -> bool {
         self.imports(pid).cpu_number
+    }
+
+    /// Returns whether that program has libuv. A static Node shows that only by its name.
+    pub(crate) fn has_libuv(&self, pid: i32) -> bool {
+        let path = || std::fs::read_link(format!("/proc/{pid}/exe"));
+        self.imports(pid).libuv || path().is_ok_and(|path| path.ends_with("node"))
     }
 
     /// Whether those answers for process `pid` need no read of its executable.
@@ -126,6 +134,9 @@ fn imports_of(file: File) -> Imports {
         cpu_number: has(b"getcpu\0")
             || has(b"__rseq_")
             || elf.section_by_name_bytes(b"__rseq_cs").is_some(),
+        libuv: [&b"uv_loop_init\0"[..], b"libuv.so", b"libnode.so"]
+            .into_iter()
+            .any(has),
     }
 }
 

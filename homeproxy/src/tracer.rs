@@ -24,6 +24,7 @@ mod listing;
 mod main_loop;
 mod migration;
 mod notices;
+mod optional_rings;
 mod orders;
 mod orphans;
 mod phases;

@@ -14,6 +14,7 @@ mod deadline;
 mod exec;
 mod exit;
 mod futex;
+mod io_uring;
 mod ioctl;
 mod kcmp;
 mod kill;
@@ -94,6 +95,7 @@ fn of(nr: u32) -> Option<Handler> {
         libc::SYS_times => cpu_time::times,
         libc::SYS_setitimer | libc::SYS_getitimer => cpu_time::interval_timer,
 
+        libc::SYS_io_uring_setup => io_uring::set_up,
         libc::SYS_ioctl => ioctl::control,
         libc::SYS_sendmmsg | libc::SYS_recvmmsg => mmsg::exchange,
         libc::SYS_vmsplice => vmsplice::vmsplice,
@@ -154,9 +156,9 @@ mod tests {
         };
         let differs = |row: &&Row| match row.route {
             Route::Special | Route::Both => of(row.nr).is_none() && !is_traced(row),
-            Route::Home | Route::GoHome => of(row.nr).is_some(),
-            // Some are notified under a condition.
-            Route::Here => false,
+            Route::Home => of(row.nr).is_some(),
+            // Some are notified, or stay, under a condition.
+            Route::Here | Route::GoHome => false,
         };
         let names = Vec::from_iter(X86_64.iter().filter(differs).map(|row| row.name));
         assert_eq!(names, [""; 0]);

@@ -4,6 +4,7 @@ mod mappings;
 pub mod maps;
 pub(crate) mod memory_survey;
 mod obstacles;
+pub mod optional_ring;
 pub(crate) mod pagemap;
 pub mod peak_memory;
 mod threads;

@@ -53,10 +53,12 @@ impl Tracer {
                     self.inherit_postcopy_in(child, of);
                     self.watch_newborn(child, of);
                     self.note_birth(child, parent, HOME_NODE);
-                } else if self.is_watched_by_feature(pid) {
-                    self.watch_calls(child);
                 } else {
-                    self.watch_attacher(child);
+                    match self.is_watched_by_feature(pid) {
+                        true => self.watch_calls(child),
+                        false => self.watch_attacher(child),
+                    }
+                    self.watch_for_rings(child, pid);
                 }
             }
         }

@@ -217,6 +217,7 @@ impl Tracer {
                     options_at_home(&self.job, stops_at_end || pid == self.command),
                 )?;
                 self.watch_attacher(pid);
+                self.watch_for_rings(pid, pid);
                 self.resume(pid, Resume::Run)
             }
         }

@@ -7,44 +7,24 @@ use super::{Result, Tracer};
 use crate::process::write_errors::STATUS;
 use crate::user_message;
 
-/// A call under way that is to fail.
-pub(super) struct LateError {
-    result: i64,
-    /// Its first two arguments, as the program has set them.
-    arguments: [u64; 2],
-}
-
 impl Tracer {
     /// Handles a stop of thread `tid` before or after a call. Returns whether the stop after this call is needed.
     pub(super) fn report_late_error(&mut self, tid: i32, mut regs: Registers) -> Result<bool> {
         let (errors, nr) = (&self.job.write_errors, regs.orig_rax as i64);
-        let Some(tracee) = self.tracees.get_mut(&tid) else {
-            return Ok(false);
-        };
-        if let Some(LateError { result, arguments }) = tracee.late_error.take() {
-            (regs.rax, [regs.rdi, regs.rsi]) = (result as u64, arguments);
-            ptrace::set_registers(tid, &regs)?;
-        }
+        let pid = self.process_of(tid);
         if regs.rax as i64 != -i64::from(libc::ENOSYS) {
             errors.note_call(nr);
             return Ok(false);
         }
         let is_exit = [libc::SYS_exit_group, libc::SYS_exit].contains(&nr);
-        if is_exit && regs.rdi as u8 == 0 && errors.is_untold(tracee.pid) {
+        if is_exit && regs.rdi as u8 == 0 && errors.is_untold(pid) {
             regs.rdi = STATUS as u64;
             return ptrace::set_registers(tid, &regs).map(|()| false);
         }
-        let arguments = [regs.rdi, regs.rsi];
-        let Some(result) = errors.take((tracee.pid, tid), nr, regs.rdi as i32) else {
-            return Ok(false);
-        };
-        tracee.late_error = Some(LateError { result, arguments });
-        if nr != libc::SYS_close {
-            // EBADF or EFAULT: the call has no effect. Another number of the call might offend the program's seccomp filter.
-            [regs.rdi, regs.rsi] = [u64::MAX; 2];
-            ptrace::set_registers(tid, &regs)?;
+        match errors.take((pid, tid), nr, regs.rdi as i32) {
+            Some(result) => self.fail_call(tid, regs, result).map(|()| true),
+            None => Ok(false),
         }
-        Ok(true)
     }
 
     /// Kills process `pid` if it leaves the job before it has learned of a failed write: its status could be 0.

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use image::interrupted_calls::wait_start::Seen;
 
-use super::late_errors::LateError;
 use crate::process::deputy::DeputyThread;
 
 /// A traced thread.
@@ -43,7 +42,7 @@ pub(super) struct Tracee {
     /// System calls of the thread that are still checked for ptrace(2), mmap(2) and shmat(2).
     pub(super) watched: Option<Watched>,
     /// The failure that its call under way at home reports.
-    pub(super) late_error: Option<LateError>,
+    pub(super) failing: Option<Failing>,
     /// Whether it is in a call, at home, that returns CPU time.
     pub(super) asks_cpu_time: bool,
 
@@ -72,17 +71,29 @@ pub(super) enum Ending {
     Thread,
 }
 
-/// System calls of a thread that are checked because it may trace, ask to be traced, or attach what guests use.
+/// System calls of a thread that are checked because it may trace, ask to be traced, open an io_uring, or attach what guests use.
 pub(super) struct Watched {
-    pub(super) stops_left: u8,
+    pub(super) stops_left: u16,
 }
 
 impl Watched {
     pub(super) fn anew() -> Watched {
-        /// One stop before and one after each call.
-        const STOPS: u8 = 32;
-        Watched { stops_left: STOPS }
+        const CALLS: u16 = 16;
+        let stops_left = Watched::stops_of(CALLS);
+        Watched { stops_left }
     }
+
+    /// One stop before and one after each call.
+    pub(super) fn stops_of(calls: u16) -> u16 {
+        2 * calls
+    }
+}
+
+/// A watched call under way that is to fail.
+pub(super) struct Failing {
+    pub(super) result: i64,
+    /// Its first two arguments, as the program has set them.
+    pub(super) arguments: [u64; 2],
 }
 
 /// An interruption that the program must not notice, with the wait that its thread was in.

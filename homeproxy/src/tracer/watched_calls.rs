@@ -1,11 +1,11 @@
-//! Threads at home whose system calls are checked: for ptrace(2) ([`detach`](super::detach)), for a feature, for [failed writes](super::late_errors), and for mappings of
-//! memory that guests use. That last check comes behind the call: a guest that maps the memory later then finds the thread's mapping.
+//! Threads at home whose system calls are checked: for ptrace(2) ([`detach`](super::detach)), for a feature, for [failed writes](super::late_errors),
+//! for [rings](super::optional_rings), and for mappings of memory that guests use. That last check comes behind the call: a guest that maps the memory later then finds the thread's mapping.
 
 use image::interrupted_calls::{Unfinished, wait_start};
 use sys::ptrace::{self, Registers, SignalFields, Stop};
 
 use super::table::Phase;
-use super::tracee::{PassingStop, Tracee, Watched};
+use super::tracee::{Failing, PassingStop, Tracee, Watched};
 use super::{HeldThread, Question, Result, Tracer};
 use crate::process::kin;
 use crate::shared_files::attachers::Attached;
@@ -77,7 +77,7 @@ impl Tracer {
         if !is_at_call(tid)? {
             return Ok(false);
         }
-        let regs = ptrace::registers(tid)?;
+        let mut regs = ptrace::registers(tid)?;
         let is_before = regs.rax as i64 == -i64::from(libc::ENOSYS);
         let is_to_trace = is_before && regs.orig_rax as i64 == libc::SYS_ptrace;
         if is_to_trace && let Some(postcopy) = self.processes.postcopy_in_mut(pid) {
@@ -87,8 +87,17 @@ impl Tracer {
         }
 
         watched.stops_left -= 1;
-        let is_last = watched.stops_left == 0;
-        let is_failing = self.report_late_error(tid, regs)?;
+        let mut is_last = watched.stops_left == 0;
+        let mut is_failing = false;
+        if let Some(Failing { result, arguments }) = tracee.failing.take() {
+            (regs.rax, [regs.rdi, regs.rsi]) = (result as u64, arguments);
+            ptrace::set_registers(tid, &regs)?;
+            self.job.write_errors.note_call(regs.orig_rax as i64);
+        } else if is_before && self.refuse_optional_ring(tid, regs)? {
+            is_last = false;
+        } else {
+            is_failing = self.report_late_error(tid, regs)?;
+        }
         let lasts = is_last && (self.watches_all() || is_reported || is_failing);
         if is_last && let Some(tracee) = self.tracees.get_mut(&tid) {
             tracee.watched = lasts.then(Watched::anew);
@@ -113,6 +122,20 @@ impl Tracer {
             self.resume_at_home(tid, None)?;
         }
         Ok(true)
+    }
+
+    /// Has the call before which thread `tid` is stopped end with `result`. Only close(2) still has its effect.
+    pub(super) fn fail_call(&mut self, tid: i32, mut regs: Registers, result: i64) -> Result<()> {
+        if let Some(tracee) = self.tracees.get_mut(&tid) {
+            let arguments = [regs.rdi, regs.rsi];
+            tracee.failing = Some(Failing { result, arguments });
+        }
+        if regs.orig_rax as i64 == libc::SYS_close {
+            return Ok(());
+        }
+        // EBADF or EFAULT: the call has no effect. Another number of the call might offend the program's seccomp filter.
+        [regs.rdi, regs.rsi] = [u64::MAX; 2];
+        ptrace::set_registers(tid, &regs)
     }
 
     pub(super) fn is_watched_by_feature(&self, pid: i32) -> bool {

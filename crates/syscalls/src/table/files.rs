@@ -399,7 +399,12 @@ pub(super) const ROWS: &[Row] = &[
         &[Int, Int, Int, Addr, Addr, Addr],
         ELSEWHERE_AIO,
     ).timed(Wait::Timespec(4)).partial(Partial::Events),
-    go_home(425, "io_uring_setup", &[Int32, Addr], RING).does(Effect::Makes),
+    go_home(
+        425,
+        "io_uring_setup",
+        &[Int32, Addr],
+        "brings the process home; but the call of libuv, which does without a ring, fails with ENOSYS",
+    ).does(Effect::Makes),
     go_home(
         426,
         "io_uring_enter",
