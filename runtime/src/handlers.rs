@@ -9,7 +9,7 @@
 //! 3. Name it in [`of`]. A test fails if such a row has no handler.
 
 mod arch_prctl;
-mod cpu_time;
+pub(crate) mod cpu_time;
 mod deadline;
 mod exec;
 mod exit;

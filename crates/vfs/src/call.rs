@@ -152,6 +152,10 @@ impl Call {
             }
             Needs::Sample => match (nr, *args) {
                 (libc::SYS_sysinfo, [at, ..]) => Some((Call::Probe(Probe::System, u64::MAX), at)),
+                (libc::SYS_getrusage, [who, at, ..]) if who as i32 == libc::RUSAGE_CHILDREN => {
+                    Some((Call::Probe(Probe::Children, u64::MAX), at))
+                }
+                (libc::SYS_times, [at, ..]) => Some((Call::Probe(Probe::Times, u64::MAX), at)),
                 (libc::SYS_getrlimit, [resource, at, ..])
                 | (libc::SYS_prlimit64, [0, resource, 0, at @ (1..), ..]) => {
                     Some((Call::Probe(Probe::Limit(resource as u32), u64::MAX), at))

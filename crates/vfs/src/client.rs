@@ -27,7 +27,7 @@ use foldhash::{HashMap, HashSet};
 
 use crate::call::Call;
 use crate::messages::{
-    Ask, DATA_MAX, Delegation, DelegationId, DeputyCall, Digest, Granted, Op, Update,
+    Ask, DATA_MAX, Delegation, DelegationId, DeputyCall, Digest, Granted, Op, Probe, Update,
 };
 pub use blocks::Piece;
 pub use caller::{Caller, Isolation, NewsCount, SignalCount};
@@ -170,7 +170,7 @@ impl Client {
         &mut self,
         caller: &Caller,
         pid: i32,
-        granted: Granted,
+        mut granted: Granted,
         program: Option<u32>,
     ) -> TableId {
         let may_start_again = self.shared.options.may_expose;
@@ -178,6 +178,8 @@ impl Client {
         table.observer = may_start_again.then(Default::default);
         (table.program, table.seen, table.view) = (program, granted.seen, granted.view);
         table.set_descriptors(granted.descriptors);
+        // Its clock has stood still while the image was on its way.
+        granted.sample.retain(|answer| answer.probe != Probe::Times);
         table.set_sample(caller, granted.sample);
         table.note_isolation(caller);
         table.id

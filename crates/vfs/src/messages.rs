@@ -327,6 +327,10 @@ pub enum Probe {
     Limit(u32),
     /// sysinfo(2).
     System,
+    /// getrusage(2) for the children.
+    Children,
+    /// times(2). The process's own times are its deputy's.
+    Times,
     /// `TCGETS` for this standard stream.
     Terminal(i32),
     /// `F_GETFL` for this standard stream.

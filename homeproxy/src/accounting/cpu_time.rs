@@ -19,7 +19,7 @@ use syscalls::wire::WireCall;
 const INFO_PID: usize = 16;
 const INFO_TICKS: usize = 32;
 /// Offset in `struct tms` of the children's time.
-const TMS_CHILDREN: usize = 16;
+pub(crate) const TMS_CHILDREN: usize = 16;
 
 /// The accounts of all processes of a job, by pid.
 #[derive(Default)]
@@ -378,7 +378,8 @@ impl Accounts {
         used
     }
 
-    fn of_children(&self, pid: i32) -> CpuTime {
+    /// Time on other nodes of the children that process `pid` has waited for.
+    pub(crate) fn of_children(&self, pid: i32) -> CpuTime {
         let mut of = lock(&self.of);
         settle(&mut of, pid);
         of.get(&pid).map_or(CpuTime::default(), |a| a.children)

@@ -72,15 +72,14 @@ pub(crate) fn grant(
     }
     let attrs =
         |fd: Option<i32>| attrs_at(&CString::new(format!("/proc/{}/fd/{}", thread.tid, fd?)).ok()?);
-    let is_wide = job.procfs.cpus.is_wide(deputy);
     Granted {
         view: ask.view.then(|| view::of(job, thread)),
         descriptors: ask.descriptors.then(|| view::descriptors(thread)).flatten(),
         file: ask.file.and_then(file),
         attrs: ask.attrs.into_iter().map_while(attrs).collect(),
         sample: match i32::try_from(result) {
-            Ok(tid @ 1..) if ask.newborn => sample::take(thread, mailbox, Some(tid), is_wide),
-            _ if ask.sample => sample::take(thread, mailbox, None, is_wide),
+            Ok(tid @ 1..) if ask.newborn => sample::take(job, thread, mailbox, Some(tid)),
+            _ if ask.sample => sample::take(job, thread, mailbox, None),
             _ => Vec::new(),
         },
         seen: deputy.host.outbox.last(),

@@ -11,22 +11,27 @@ use crate::forwarding::worker::Worker;
 const ERRORS: std::ops::Range<i64> = -4095..0;
 
 pub(super) fn usage(worker: &mut Worker, call: Syscall) -> Verdict {
-    let (thread, row, args) = (call.thread, call.row, call.args);
-    thread.process.cpu_time.note_asked();
-    match args[0] as i32 {
-        libc::RUSAGE_CHILDREN => worker.forward(thread, row, args),
+    let verdict = match call.args[0] as i32 {
+        libc::RUSAGE_CHILDREN => worker.forward(call.thread, call.row, call.args),
         _ => Verdict::Native,
-    }
+    };
+    with_own_time(call, verdict)
 }
 
 pub(super) fn times(worker: &mut Worker, call: Syscall) -> Verdict {
-    let (thread, row, args) = (call.thread, call.row, call.args);
-    thread.process.cpu_time.note_asked();
-    let verdict = worker.forward(thread, row, args);
-    let Verdict::Answer(result) = verdict else {
+    with_own_time(call, worker.forward(call.thread, call.row, call.args))
+}
+
+/// Completes home's answer to any `call`, which may be from a sample.
+pub(crate) fn with_own_time(call: Syscall, verdict: Verdict) -> Verdict {
+    let (thread, nr, args) = (call.thread, i64::from(call.row.nr), call.args);
+    if matches!(nr, libc::SYS_getrusage | libc::SYS_times) {
+        thread.process.cpu_time.note_asked();
+    }
+    let (libc::SYS_times, Verdict::Answer(result)) = (nr, &verdict) else {
         return verdict;
     };
-    if args[0] == 0 || ERRORS.contains(&result) {
+    if args[0] == 0 || ERRORS.contains(result) {
         return verdict;
     }
     let process = &thread.process;

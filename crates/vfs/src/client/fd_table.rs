@@ -129,6 +129,8 @@ pub(super) struct FdTable {
     last_key: Key,
     pub(super) stream: Option<Stream>,
     pub(super) sample: Option<Sample>,
+    /// So many of the next replies are to bring a new one.
+    pub(super) sample_renewals: u8,
     pub(super) deferred: Deferred,
     /// It has had shared memory or a shortcut.
     pub(super) hears_guests: bool,

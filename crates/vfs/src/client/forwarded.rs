@@ -302,6 +302,7 @@ impl Client {
             return Ticket(0);
         };
         table.note_isolation(caller);
+        ask.sample |= table.sample_renewals > 0 && caller.isolation.if_private().is_some();
         if ask.updates || caller.isolation.if_private().is_none() {
             shared.log.know_all(table.pid);
         }
