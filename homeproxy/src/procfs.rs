@@ -32,7 +32,6 @@ use syscalls::wire::{CALL_BYTES_MAX, WireCall};
 
 use crate::accounting::cpu_time::Accounts;
 use crate::cpus::Cpus;
-use crate::cpus::files::CpuFile;
 use crate::hosts::host::Host;
 use crate::process::deputies::Deputies;
 use crate::process::deputy::DeputyThread;
@@ -125,10 +124,8 @@ pub(crate) fn note(
             let is_named = |link: PathBuf| Named::parse(&link.to_string_lossy()).is_some();
             let counts_cpus = || procfs.cpus.file(thread, fd).is_some();
             files.note(fd, is_proc && link().is_ok_and(is_named) || counts_cpus());
-            if files.is_noted(fd) {
-                // The text of an earlier file with this number, which was not read to its end here.
-                lock(&files.texts).retain(|(of, ..)| *of != fd);
-            }
+            // The text of an earlier file with this number, which was not read to its end here.
+            lock(&files.texts).retain(|(of, ..)| *of != fd);
         }
         Family::Duplicates => files.note(fd, files.is_noted(call.args[0] as i32)),
         _ => {}
@@ -172,14 +169,22 @@ pub(crate) fn execute(
         return Some(after_signals(procfs, thread, mailbox, result));
     }
     if let Some(file) = procfs.cpus.file(thread, fd) {
+        let text = || procfs.cpus.text(&thread.deputy, file).map(String::into_bytes);
         let result = match family {
-            Family::Reads => read_cpus(procfs, thread, mailbox, call, file)?,
+            Family::Reads => read_text(thread, mailbox, call, text)?,
             Family::Moves(_) => -i64::from(libc::EINVAL),
             _ => return None,
         };
         return Some(after_signals(procfs, thread, mailbox, result));
     }
-    let open = Open::of(procfs, thread, fd)?;
+    let Some(open) = Open::of(procfs, thread, fd) else {
+        // A host may have begun to read it from a preview. Otherwise the kernel makes the text.
+        let is_kept = |(of, link, _): &Text| *of == fd && Named::parse(link).is_none();
+        let texts = &thread.deputy.proc_files().texts;
+        let is_previewed = family == Family::Reads && lock(texts).iter().any(is_kept);
+        let result = is_previewed.then(|| read_text(thread, mailbox, call, || None))??;
+        return Some(after_signals(procfs, thread, mailbox, result));
+    };
     let result = match family {
         // The deputy's own file would describe other memory.
         Family::Reads | Family::Writes if open.is_host_silent() => -i64::from(libc::EIO),
@@ -191,22 +196,23 @@ pub(crate) fn execute(
     Some(after_signals(procfs, thread, mailbox, result))
 }
 
-/// Answers a read of a file that counts CPUs.
-fn read_cpus(
-    procfs: &Procfs,
+/// Answers a read from the text that is kept for its file, or else from a new `text`.
+fn read_text(
     thread: &DeputyThread,
     mailbox: &mut Mailbox,
     call: &WireCall<'_>,
-    (kind, link): (CpuFile, String),
+    text: impl FnOnce() -> Option<Vec<u8>>,
 ) -> Option<i64> {
     let (deputy, fd) = (&thread.deputy, call.args[0] as i32);
+    // By its name first: the number may be another file's by now, and closing a copy of that could flush it.
+    let link = fs::read_link(format!("/proc/{}/fd/{fd}", thread.tid)).ok()?;
+    let link = link.to_str().filter(|link| link.starts_with("/proc/") || link.starts_with("/sys/"))?;
     let file = File::from(pidfd::getfd(deputy.pidfd.as_fd(), fd).ok()?);
     // EBADF if it is not open for reading.
     file.read_at(&mut [], 0).ok()?;
     let mut texts = lock(&deputy.proc_files().texts);
     let place = Place::of(call, thread, mailbox, &file)?;
-    let text = || procfs.cpus.text(deputy, kind).map(String::into_bytes);
-    let done = place.fill_from_text(mailbox, &mut texts, (fd, &link), text)?;
+    let done = place.fill_from_text(mailbox, &mut texts, (fd, link), text)?;
     place.advance(&file, done);
     Some(done as i64)
 }

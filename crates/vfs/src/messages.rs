@@ -411,7 +411,10 @@ pub const PREVIEW_MAX: usize = 32 << 10;
 pub enum Preview {
     /// Of a directory that has changed lately. It holds as long as a sample of [`Probe`]s.
     Directory(Box<Attrs>, Listing),
-    /// Of a [generated](Opened::Generated) file. Its first read has fixed this text for all reads that follow without a seek.
+    /// Of a [generated](Opened::Generated) file that has just been opened, with the text that a first read would fix, if home can tell.
+    /// It holds as long.
+    Unread(Box<Attrs>, #[serde(with = "serde_bytes")] Option<Vec<u8>>),
+    /// Of a generated file. Its first read has fixed this text for all reads that follow without a seek.
     Text(#[serde(with = "serde_bytes")] Vec<u8>),
 }
 

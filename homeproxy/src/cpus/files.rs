@@ -67,15 +67,15 @@ impl CpuFile {
 }
 
 impl Cpus {
-    /// Returns the file behind descriptor `fd` of a guest, and its path, if the guest is shown another text of it.
-    pub(crate) fn file(&self, thread: &DeputyThread, fd: i32) -> Option<(CpuFile, String)> {
+    /// Returns the file behind descriptor `fd` of a guest, if the guest is shown another text of it.
+    pub(crate) fn file(&self, thread: &DeputyThread, fd: i32) -> Option<CpuFile> {
         let is_wide = self.is_wide(&thread.deputy);
         let has_more = self.more_possible(&thread.deputy).is_some();
         (is_wide || has_more).then_some(())?;
         let link = fs::read_link(format!("/proc/{}/fd/{fd}", thread.tid)).ok()?;
         let path = link.into_os_string().into_string().ok()?;
         let file = CpuFile::named(&path)?;
-        (is_wide || matches!(file, CpuFile::Possible | CpuFile::Offline)).then_some((file, path))
+        (is_wide || matches!(file, CpuFile::Possible | CpuFile::Offline)).then_some(file)
     }
 
     /// Returns that text; `None` if the host is lost.

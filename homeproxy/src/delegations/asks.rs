@@ -60,11 +60,10 @@ pub(crate) fn grant(
         let fd = asked
             .fd
             .or(i32::try_from(result).ok())
-            // In a container, a file that counts CPUs may be a regular one.
-            .filter(|fd| *fd >= 0 && job.procfs.cpus.file(thread, *fd).is_none())?;
+            .filter(|fd| *fd >= 0)?;
         match asked.only_idle {
             true => (result == 0).then(|| idle(job, deputy, fd))?,
-            false => open_file(job, deputy, fd, asked),
+            false => open_file(job, thread, fd, asked),
         }
     };
     if let Some(fd) = ask.output {
@@ -116,15 +115,19 @@ fn path_of(file: &File) -> Option<std::path::PathBuf> {
     fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).ok()
 }
 
-fn open_file(job: &Job, deputy: &Deputy, fd: i32, asked: AskFile) -> Option<OpenFile> {
+fn open_file(job: &Job, thread: &DeputyThread, fd: i32, asked: AskFile) -> Option<OpenFile> {
+    let deputy = &*thread.deputy;
     // By its name first: closing a copy would flush a file on a network file system, and consume its error.
     let link = format!("/proc/{}/fd/{fd}", deputy.pid);
     let system = file_systems::kind_at(link.as_ref())?;
     // The link has the mode of the descriptor.
     let only_reads = || fs::symlink_metadata(&link).is_ok_and(|meta| meta.permissions().readonly());
     if sys::file_systems::is_generated(system) {
-        return (asked.is_private && only_reads()).then(|| previews::generated(deputy, fd))?;
+        (asked.is_private && only_reads()).then_some(())?;
+        return previews::generated(job, thread, fd, asked.fd.is_none());
     }
+    // In a container, a file that counts CPUs may be a regular one.
+    job.procfs.cpus.file(thread, fd).is_none().then_some(())?;
     let is_stream = || {
         fs::metadata(&link)
             .is_ok_and(|meta| meta.file_type().is_fifo() || meta.file_type().is_char_device())

@@ -48,6 +48,9 @@ impl FdTable {
             {
                 Some(Answer::Value(-i64::from(libc::ENOTTY)))
             }
+            _ if self.is_delegated_as(fd, Opened::Generated) => {
+                self.preview_unread(caller, fd, command)
+            }
             Command::IsTerminal if (0..=2).contains(&fd) => {
                 return self.probe(caller, Probe::Terminal(fd), u64::MAX);
             }

@@ -227,9 +227,11 @@ impl FdTable {
         let preview = granted.preview.map(|of| self.previewed(caller, of));
         let description = self.meet(fd);
         match granted.kind {
-            Opened::Generated if preview.is_none() => {
+            Opened::Generated => {
                 (description.is_generated, description.is_input) = (true, true);
-                return Some(());
+                if preview.is_none() {
+                    return Some(());
+                }
             }
             Opened::Null => {
                 description.is_null = true;
@@ -399,7 +401,7 @@ impl Client {
                 } else if let Some(file) = &mut granted.file {
                     // Another reply may have told of a later state.
                     file.preview
-                        .take_if(|of| matches!(of, Preview::Directory(..)));
+                        .take_if(|of| !matches!(of, Preview::Text(_)));
                 }
                 table.end_refresh(&call.refreshed, &granted.attrs);
                 table.set_descriptors(granted.descriptors.filter(|_| !call.overlaps.descriptors));

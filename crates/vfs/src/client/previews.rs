@@ -13,6 +13,13 @@ pub(super) struct Previewed {
     replies: u64,
 }
 
+impl Previewed {
+    /// Whether its process, which has had so many `replies`, cannot know of a later state.
+    fn is_fresh(&self, caller: &Caller, replies: u64) -> bool {
+        self.replies == replies && self.taken.is_some_and(|taken| taken.is_recent(caller))
+    }
+}
+
 impl FdTable {
     pub(super) fn previewed(&self, caller: &Caller, content: Preview) -> Previewed {
         Previewed {
@@ -30,9 +37,7 @@ impl FdTable {
         command: Command,
     ) -> Option<Answer> {
         let (replies, (file, _)) = (self.replies, self.use_file(fd)?);
-        let is_fresh = |of: &&Previewed| {
-            of.replies == replies && of.taken.is_some_and(|taken| taken.is_recent(caller))
-        };
+        let is_fresh = |of: &&Previewed| of.is_fresh(caller, replies);
         let Preview::Directory(attrs, listing) = &file.preview.as_ref().filter(is_fresh)?.content
         else {
             return None;
@@ -53,10 +58,31 @@ impl FdTable {
         }
     }
 
-    /// Answers a read that continues a text. The read that finds its end is the last one.
-    pub(super) fn preview_text(&mut self, fd: i32, bytes: u64) -> Option<Answer> {
-        let (file, _) = self.use_file(fd)?;
-        let (Preview::Text(text), from) = (&file.preview.as_ref()?.content, file.offset?) else {
+    /// Answers what the C library and Python ask about a generated file before they read it.
+    pub(super) fn preview_unread(&mut self, caller: &Caller, fd: i32, command: Command) -> Option<Answer> {
+        let (replies, (file, _)) = (self.replies, self.use_file(fd)?);
+        let fresh = file.preview.as_ref().filter(|of| of.is_fresh(caller, replies));
+        let Preview::Unread(attrs, text) = &fresh?.content else {
+            return None;
+        };
+        match command {
+            Command::Attrs(format) => Some(Answer::Output(0, attrs.encode(format))),
+            Command::Seek { offset: 0, whence: libc::SEEK_CUR } if text.is_some() => Some(Answer::Value(0)),
+            Command::IsTerminal if text.is_some() => Some(Answer::Value(-i64::from(libc::ENOTTY))),
+            _ => None,
+        }
+    }
+
+    /// Answers a read that begins or continues a text. The read that finds its end is the last one.
+    pub(super) fn preview_text(&mut self, caller: &Caller, fd: i32, bytes: u64) -> Option<Answer> {
+        let (replies, (file, _)) = (self.replies, self.use_file(fd)?);
+        let (preview, from) = (file.preview.as_mut()?, file.offset?);
+        if preview.is_fresh(caller, replies)
+            && let Preview::Unread(_, text) = &mut preview.content
+        {
+            preview.content = Preview::Text(text.take()?);
+        }
+        let Preview::Text(text) = &preview.content else {
             return None;
         };
         let rest = text.get(usize::try_from(from).ok()?..)?;

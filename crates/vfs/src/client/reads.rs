@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::fd_table::FdTable;
 use super::{Answer, Caller, Client, Missing, Shared, Source};
-use crate::messages::{Ask, DATA_MAX, DelegationId, KEPT_MAX, Kind, Op};
+use crate::messages::{Ask, DATA_MAX, DelegationId, KEPT_MAX, Kind, Op, Opened};
 
 /// Content is requested in multiples of these: for a read by itself, and ahead of a sequential reader.
 const BLOCK: u64 = 16 << 10;
@@ -53,9 +53,10 @@ impl FdTable {
         };
         self.touch(shared);
         self.try_read(shared, caller, fd, offset, bytes)
-            .or_else(|| offset.is_none().then(|| self.preview_text(fd, bytes))?)
+            .or_else(|| offset.is_none().then(|| self.preview_text(caller, fd, bytes))?)
             .ok_or_else(|| match has_credit {
                 true => self.renewal(fd),
+                false if self.is_delegated_as(fd, Opened::Generated) => self.miss(fd, bytes),
                 false => Ask::default(),
             })
     }
