@@ -38,12 +38,23 @@ pub fn of(file: &File) -> io::Result<usize> {
     })
 }
 
-/// Returns how many more bytes a pipe surely takes, whose buffers may be half empty.
+/// Returns how many more bytes a pipe surely takes, in writes of any size and beside other writers.
+fn in_pipe(file: &File) -> io::Result<usize> {
+    Ok((fcntl(file, FcntlArg::F_GETPIPE_SZ)? as usize / 4).saturating_sub(unread(file)?))
+}
+
+/// Returns the bytes of those pages of a pipe that are surely free.
 ///
 /// # Errors
 /// It is no pipe.
-pub fn in_pipe(file: &File) -> io::Result<usize> {
-    Ok((fcntl(file, FcntlArg::F_GETPIPE_SZ)? as usize / 4).saturating_sub(unread(file)?))
+pub fn in_free_pages(file: &File) -> io::Result<usize> {
+    const PAGE: usize = crate::PAGE_BYTES as usize;
+    let used = match unread(file)? {
+        0 => 0,
+        // The reader is in the first page. Any two that follow hold more than one could, or their writes would have been merged.
+        bytes => 2 + 2 * (bytes / (PAGE + 1)),
+    };
+    Ok((fcntl(file, FcntlArg::F_GETPIPE_SZ)? as usize).saturating_sub(used * PAGE))
 }
 
 /// Returns how many bytes are in a pipe.

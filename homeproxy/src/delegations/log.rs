@@ -206,7 +206,7 @@ fn write(job: &Job, deputy: &Deputy, fd: i32, offset: Option<u64>, data: &[u8]) 
     };
     // Credit ends behind the last write in the log, unless the process is killed first.
     let Some(length) = job.delegations.reservations.length((deputy.pid, fd)) else {
-        if data.len() <= streams::CREDIT_MAX
+        if data.len() <= streams::PIPE_BYTES_MAX as usize
             && streams::is_pipe(&file)
             && let Err(error) = streams::write(&file, data)
         {

@@ -14,10 +14,10 @@ use super::idle::Readiness;
 use crate::job::Job;
 use crate::process::deputy::Deputy;
 
-/// Most credit: that fits into the buffers of a connection.
-pub(super) const CREDIT_MAX: usize = 16 << 10;
-/// Size up to which a full pipe grows. The kernel sets root no limit.
-const PIPE_BYTES_MAX: i32 = 1 << 20;
+/// Most credit for writes that the deputy makes: that fits into the buffers of a connection.
+const STREAM_CREDIT_MAX: usize = 16 << 10;
+/// Most credit for writes in the log, and the size up to which a full pipe grows. The kernel sets root no limit.
+pub(super) const PIPE_BYTES_MAX: i32 = 1 << 20;
 /// Time between two attempts to write to a full pipe.
 const RETRY_MILLISECONDS: u8 = 100;
 
@@ -29,9 +29,9 @@ pub(super) fn grant(
     file: OpenFile,
     asked: AskFile,
 ) -> Option<OpenFile> {
-    let credit = |room: io::Result<usize>| {
+    let credit = |room: io::Result<usize>, most: usize| {
         let room = room.ok().filter(|room| *room > 0)?;
-        Some(room.min(CREDIT_MAX) as u64)
+        Some(room.min(most) as u64)
     };
     let is_only_writer = |writers| match writers {
         Writers::OnlyThis => true,
@@ -42,7 +42,8 @@ pub(super) fn grant(
         && reopen(theirs).is_ok()
         && asked.writers.is_some_and(is_only_writer)
     {
-        let (credit, host) = (credit(sys::room::in_pipe(theirs))?, &deputy.host);
+        let credit = credit(sys::room::in_free_pages(theirs), PIPE_BYTES_MAX as usize)?;
+        let host = &deputy.host;
         let readiness = Readiness::of_broken_pipe(theirs)?;
         let id = job.delegations.grant(host, |server| {
             server.grant_open(host.number, |files, id| files.examine_idle(id, readiness))
@@ -56,7 +57,7 @@ pub(super) fn grant(
     }
     asked.streams.then_some(())?;
     Some(OpenFile {
-        credit: credit(sys::room::of(theirs))?,
+        credit: credit(sys::room::of(theirs), STREAM_CREDIT_MAX)?,
         kind: Opened::Stream,
         ..file
     })

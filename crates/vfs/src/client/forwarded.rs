@@ -221,7 +221,7 @@ impl FdTable {
         let inode = granted
             .inode
             .filter(|id| shared.dentries.get(*id).is_some());
-        let credit = (granted.credit > 0).then(|| Credit::new(fd, granted.credit, granted.offset));
+        let credit = (granted.credit > 0).then(|| Credit::new(fd, &granted));
         self.file(fd).is_none().then_some(())?;
         let held = inode.and_then(|id| shared.dentries.inode(id));
         let preview = granted.preview.map(|of| self.previewed(caller, of));

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::descriptors::OFFSET_MAX;
 use super::fd_table::FdTable;
 use super::{Answer, Caller, Client, Shared, SignalCount, TableId};
-use crate::messages::{Ask, AskFile, DATA_MAX, DeputyCall, Opened, PIPE_BUF, Writers};
+use crate::messages::{Ask, AskFile, DATA_MAX, DeputyCall, OpenFile, Opened, PIPE_BUF, Writers};
 
 /// First and largest credit for a regular file. Each renewal is four times the last one.
 const CREDIT_MIN: u64 = DATA_MAX;
@@ -36,26 +36,41 @@ pub(super) struct Credit {
     left: u64,
     /// End of the last write, if it had an offset.
     end: Option<u64>,
+    is_of_pipe: bool,
 }
 
 impl Credit {
-    pub(super) fn new(fd: i32, granted: u64, offset: Option<u64>) -> Credit {
+    pub(super) fn new(fd: i32, granted: &OpenFile) -> Credit {
         Credit {
             fd,
-            left: granted,
-            end: offset,
+            left: granted.credit,
+            end: granted.offset,
+            is_of_pipe: granted.kind == Opened::Pipe,
         }
     }
 
     /// A file whose content is `written` here is small, and so has few blocks.
     fn cost(&self, offset: Option<u64>, bytes: u64, written: Option<&Vec<u8>>) -> u64 {
         match (offset, written) {
+            _ if self.is_of_pipe => cost_in_pipe(bytes, self.left),
             (Some(offset), Some(written)) if offset + bytes <= DATA_MAX => {
                 (offset + bytes).saturating_sub(written.len() as u64)
             }
             _ if offset == self.end => bytes,
             _ => bytes + SEEK_COST,
         }
+    }
+}
+
+/// Returns how much a write of so many `bytes` takes of the room that is `left` in a pipe, which ends with a page. The kernel adds the
+/// bytes beyond a whole number of pages to the last page if they fit. All others begin a new page, and the rest of the last one stays empty.
+fn cost_in_pipe(bytes: u64, left: u64) -> u64 {
+    const PAGE: u64 = PIPE_BUF as u64;
+    let (odd, in_last_page) = (bytes % PAGE, left % PAGE);
+    match () {
+        () if bytes <= in_last_page => bytes,
+        () if odd <= in_last_page => in_last_page + bytes - odd,
+        () => in_last_page + bytes,
     }
 }
 
@@ -183,8 +198,8 @@ impl FdTable {
             }
             renewed = Some(description.credit * if is_covered { 1 } else { 4 });
         }
-        let is_small = bytes <= PIPE_BUF as u64 && caller.isolation.if_private().is_some();
-        let is_only_writer = is_small && self.meet(fd).is_only_writer;
+        let is_private = caller.isolation.if_private().is_some();
+        let is_only_writer = is_private && self.meet(fd).is_only_writer;
         let mut ask = match renewed.is_some() || is_streaming || is_only_writer {
             true => self.renewal(fd),
             false => self.miss(fd, bytes),
@@ -198,7 +213,7 @@ impl FdTable {
             file.streams = caller.isolation.if_alone().is_some()
                 && bytes <= STREAM_WRITE_MAX
                 && misses >= STREAM_MISSES_MIN;
-            let is_search_due = is_small && misses >= SEARCH_MISSES_MIN && misses.is_power_of_two();
+            let is_search_due = is_private && misses >= SEARCH_MISSES_MIN && misses.is_power_of_two();
             file.writers = match is_only_writer {
                 true => Some(Writers::OnlyThis),
                 false => is_search_due.then_some(Writers::Unknown),
@@ -289,6 +304,32 @@ impl Client {
     pub fn end_pipe_credit(&mut self, table: TableId, fd: i32) {
         if let Some(table) = self.tables.get_mut(&table) {
             table.end_pipe_credit(&mut self.shared, fd);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::os::fd::AsFd;
+
+    use nix::fcntl::{FcntlArg, OFlag, fcntl};
+
+    use super::*;
+
+    #[test]
+    fn the_credit_of_an_empty_pipe_covers_just_the_writes_that_the_kernel_takes() {
+        for sizes in [&[1][..], &[1000], &[2049], &[4096], &[4097], &[1, 4096], &[3000, 9000, 70], &[8192, 1, 4095, 5000]] {
+            let (_reader, mut writer) = std::io::pipe().unwrap();
+            fcntl(writer.as_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).unwrap();
+            let mut left = fcntl(writer.as_fd(), FcntlArg::F_GETPIPE_SZ).unwrap() as u64;
+            for &bytes in sizes.iter().cycle() {
+                let is_taken = writer.write(&vec![0; bytes]).is_ok_and(|written| written == bytes);
+                let rest = left.checked_sub(cost_in_pipe(bytes as u64, left));
+                assert_eq!(rest.is_some(), is_taken, "{sizes:?} with {left} left");
+                let Some(rest) = rest else { break };
+                left = rest;
+            }
         }
     }
 }
