@@ -14,3 +14,4 @@ pub(crate) mod pipes;
 pub(crate) mod transfer;
 pub(crate) mod watchers;
 pub(crate) mod writers;
+pub(crate) mod unix_sockets;
