@@ -1,5 +1,5 @@
 """Habits of compilers, runtimes and test runners. Each function checks its results; the test counts its round trips."""
-import contextlib, ctypes, fcntl, mmap, os, select, subprocess, sys, tempfile, threading, time, zlib
+import contextlib, ctypes, fcntl, mmap, os, resource, select, subprocess, sys, tempfile, threading, time, zlib
 
 TIMES = 200
 
@@ -157,6 +157,55 @@ def own_mappings():
     with open("/etc/passwd") as file, mmap.mmap(file.fileno(), 0, mmap.MAP_PRIVATE, mmap.PROT_READ):
         os.lseek(fd, 0, os.SEEK_SET)
         assert b"/etc/passwd" in read(fd)
+
+
+def own_times():
+    """As OCaml's compilers and ImageMagick do. A child counts as soon as it has been waited for."""
+    children = lambda: (sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]), sum(os.times()[2:4]))
+
+    def compute():
+        while time.process_time() < 0.1:
+            pass
+
+    last = os.times()
+    for _ in range(2):
+        before = children()
+        for count in range(TIMES):
+            now = os.times()
+            assert children() == before and now.elapsed >= last.elapsed and now.user >= last.user
+            last = now
+            if count % 20 == 0:
+                os.umask(0o22)
+        in_child(compute)
+        assert all(new > old + 0.05 for new, old in zip(children(), before))
+    last = os.times()
+    time.sleep(0.2)
+    assert os.times().elapsed > last.elapsed + 0.15
+
+
+def own_resources():
+    """As the JVM and programs in Rust do. A text that was read in part goes on after a call, a fork and a move."""
+    own, parents = "/proc/self/cgroup", open(f"/proc/{os.getppid()}/cgroup", "rb").read()
+    for _ in range(TIMES // 4):
+        with open(own, "rb") as file:
+            assert file.read() == parents and os.fstat(file.fileno()).st_size == 0
+    for between in (lambda: os.umask(0o22), lambda: in_child(nothing), lambda: os.system(f"migrate {os.getpid()} n1")):
+        fd = os.open("/proc/meminfo", os.O_RDONLY)
+        first = os.read(fd, 40)
+        between()
+        assert os.lseek(fd, 0, os.SEEK_CUR) == 40
+        lines = (first + os.read(fd, 1 << 15)).splitlines()
+        assert lines[1].startswith(b"MemFree:") and all(len(line.split()) in (2, 3) for line in lines) and os.read(fd, 1) == b""
+
+
+def stream():
+    """As an aligner does with its output: 4 MB for a reader at home."""
+    pieces = [bytes([count % 251]) * 4096 for count in range(1000)]
+    reader = at_home("import zlib; print(zlib.crc32(sys.stdin.buffer.read()))", stdin=subprocess.PIPE)
+    for piece in pieces:
+        assert reader.stdin.write(piece) == len(piece)
+    reader.stdin.close()
+    assert int(reader.stdout.read()) == zlib.crc32(b"".join(pieces))
 
 
 def standard_streams():

@@ -42,7 +42,7 @@ fn cost(cluster: &Cluster, job: &str) -> Cost {
 }
 
 /// Each habit, with the most round trips that it may take.
-const HABITS: [(&str, u64); 16] = [
+const HABITS: [(&str, u64); 19] = [
     ("capture", 260),
     ("capture_after_fork", 500),
     ("discarded", 30),
@@ -58,6 +58,9 @@ const HABITS: [(&str, u64); 16] = [
     ("close_of_ended_thread", 280),
     ("fresh_directories", 140),
     ("own_mappings", 80),
+    ("own_times", 70),
+    ("own_resources", 190),
+    ("stream", 260),
     ("standard_streams", 80),
 ];
 /// Those that gain only where a round trip takes long.
@@ -150,7 +153,7 @@ fn redirected_input_is_read_ahead() {
     assert_eq!(in_work(&cluster, &shared).trim(), (8 * MIB).to_string());
 }
 
-/// Headers in a container's volume, and those of an owner outside a rootless container.
+/// Headers in a container's volume, those of an owner outside a rootless container, and those that root's group may write, as conda installs them.
 #[test]
 fn headers_of_any_mount_and_owner_are_cached() {
     if !nix::unistd::geteuid().is_root() {
@@ -162,16 +165,18 @@ fn headers_of_any_mount_and_owner_are_cached() {
         count='bin/mosexec --report --embedded 2 --on 2 gcc -I mounted -fsyntax-only a.c 2>&1 | sed -n "s/.*round trips: //p"'
         sleep 1.1; unshare --mount sh -ec "mount --bind sdk mounted; $count"
         mkdir home; chown 4000 home; touch sdk/*; sleep 1.1
-        setpriv --reuid 4000 --regid 4000 --clear-groups env -i PATH=/usr/bin:/bin HOME="$PWD/home" XDG_RUNTIME_DIR="$PWD/home" \
-            unshare --mount --map-root-user sh -ec "mount --bind sdk mounted; $count""##;
+        user() { setpriv --reuid 4000 --regid 4000 --clear-groups env -i PATH=/usr/bin:/bin HOME="$PWD/home" XDG_RUNTIME_DIR="$PWD/home" "$@"; }
+        user unshare --mount --map-root-user sh -ec "mount --bind sdk mounted; $count"
+        for mode in 664 666; do install -m $mode sdk/* mounted; sleep 1.1; user sh -ec "$count"; done"##;
     let counts = in_work(&Cluster::of(1, ""), script);
     let counts = Vec::from_iter(
         counts
             .lines()
             .map(|count| count.parse::<u64>().expect("a count")),
     );
+    // The job could write the last ones through a mapping, which nothing would report.
     assert!(
-        counts.len() == 2 && counts.iter().all(|count| *count < 170),
+        matches!(counts[..], [..170, ..170, ..170, 400..]),
         "{counts:?}"
     );
 }

@@ -28,6 +28,7 @@ mod hardened;
 mod hardware;
 mod harness;
 mod hosts;
+mod installations;
 mod job_end;
 mod jobs;
 mod joining;

@@ -134,3 +134,43 @@ fn without_room_for_a_template_each_worker_takes_all_along() {
         "OK siblings\n"
     );
 }
+
+/// A loop changes an eighth of its data, and forks new workers.
+#[test]
+fn the_templates_of_earlier_pools_are_freed() {
+    let script = r#"mosexec --lock python3 -c '
+import glob, os, signal, subprocess, time
+def read(name):
+    try: return open(name).read()
+    except OSError: return ""
+def on_host():
+    bodies = (name for name in glob.glob("/proc/[0-9]*/") if read(name + "status").partition("NSpid:")[2].partition("\n")[0].count("\t") > 1)
+    return sum(int(line.split()[1]) for name in bodies for line in read(name + "smaps_rollup").splitlines() if line.startswith("Pss_Anon")) >> 10
+data = bytearray(os.urandom(16 << 20))
+for step in range(5):
+    data[:4 << 20] = os.urandom(4 << 20)
+    workers = [os.fork() or signal.pause() for _ in range(3)]
+    subprocess.run(["migrate", str(workers[0]), "n2"], check=True)
+    for pid in workers: os.kill(pid, signal.SIGKILL); os.waitpid(pid, 0)
+time.sleep(1); print(on_host())'"#;
+    let said = Cluster::of(2, "").node(1).script(script).ok();
+    assert!((16..32).contains(&said.trim().parse().unwrap_or(0)), "{said}");
+}
+
+#[test]
+fn data_that_a_worker_only_writes_to_a_file_stay_shared() {
+    let script = r#"mosexec --on n2 --lock python3 -c '
+import os
+data = memoryview(os.urandom(1 << 20) * 16)
+own = lambda: sum(int(line.split()[1]) for line in open("/proc/self/smaps_rollup") if line.startswith("Private_Dirty")) >> 10
+for piece in (1 << 16, len(data)):
+    if not os.fork():
+        before, fd = own(), os.open("out", os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
+        for at in range(0, len(data), piece): os.write(fd, data[at:at + piece])
+        os._exit(own() - before)
+    print(os.wait()[1] >> 8 < 4, open("out", "rb").read() == data)'"#;
+    assert_eq!(
+        Cluster::of(2, "").node(1).script(script).ok(),
+        "True True\nTrue True\n"
+    );
+}

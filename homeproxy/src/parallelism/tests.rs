@@ -63,6 +63,8 @@ fn only_a_tools_own_options_are_the_users_number() {
         ("go build -pgo=off -trimpath", None),
         ("go run main.go -p 80", None),
         ("OMP_NUM_THREADS=2 nproc", Some(Number(2))),
+        ("fdfind -e jpg -x convert {}", None),
+        ("fd -HIj2 --exec xz", Some(Number(2))),
         ("perl /bin/parallel --halt 1 -kj2 xz", Some(Number(2))),
         ("perl /bin/parallel --semaphore xz", Some(Other)),
         ("perl /bin/parallel sort -S 1G -j2", None),
