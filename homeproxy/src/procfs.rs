@@ -169,7 +169,12 @@ pub(crate) fn execute(
         return Some(after_signals(procfs, thread, mailbox, result));
     }
     if let Some(file) = procfs.cpus.file(thread, fd) {
-        let text = || procfs.cpus.text(&thread.deputy, file).map(String::into_bytes);
+        let text = || {
+            procfs
+                .cpus
+                .text(&thread.deputy, file)
+                .map(String::into_bytes)
+        };
         let result = match family {
             Family::Reads => read_text(thread, mailbox, call, text)?,
             Family::Moves(_) => -i64::from(libc::EINVAL),
@@ -206,7 +211,9 @@ fn read_text(
     let (deputy, fd) = (&thread.deputy, call.args[0] as i32);
     // By its name first: the number may be another file's by now, and closing a copy of that could flush it.
     let link = fs::read_link(format!("/proc/{}/fd/{fd}", thread.tid)).ok()?;
-    let link = link.to_str().filter(|link| link.starts_with("/proc/") || link.starts_with("/sys/"))?;
+    let link = link
+        .to_str()
+        .filter(|link| link.starts_with("/proc/") || link.starts_with("/sys/"))?;
     let file = File::from(pidfd::getfd(deputy.pidfd.as_fd(), fd).ok()?);
     // EBADF if it is not open for reading.
     file.read_at(&mut [], 0).ok()?;

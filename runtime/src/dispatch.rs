@@ -111,7 +111,10 @@ fn answer_here(worker: &mut Worker, call: Syscall) -> Result<Verdict, Miss> {
         Some(outcome) => outcome?,
         None => answers::files::answer(worker, call.thread, call.row, call.args)?,
     };
-    Ok(handlers::cpu_time::with_own_time(call, Verdict::Answer(result)))
+    Ok(handlers::cpu_time::with_own_time(
+        call,
+        Verdict::Answer(result),
+    ))
 }
 
 /// Has a call made that this host could not answer. Home's reply brings the delegations that were missed.

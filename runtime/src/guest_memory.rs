@@ -133,7 +133,9 @@ impl BodyMemory<'_> {
     fn read_inherited(&self, at: u64, into: &mut [u8]) -> usize {
         let listed = || {
             let all = image::capture::maps::read(self.outer.raw()).ok()?;
-            let line = all.into_iter().find(|line| (line.start..line.end).contains(&at))?;
+            let line = all
+                .into_iter()
+                .find(|line| (line.start..line.end).contains(&at))?;
             (line.prot & libc::PROT_READ != 0).then_some(line.end)
         };
         let end = match self.area(at) {

@@ -176,7 +176,7 @@ fn headers_of_any_mount_and_owner_are_cached() {
     );
     // The job could write the last ones through a mapping, which nothing would report.
     assert!(
-        matches!(counts[..], [..170, ..170, ..170, 400..]),
+        matches!(counts[..], [..170, ..170, ..170, 400..=u64::MAX]),
         "{counts:?}"
     );
 }

@@ -154,7 +154,10 @@ for step in range(5):
     for pid in workers: os.kill(pid, signal.SIGKILL); os.waitpid(pid, 0)
 time.sleep(1); print(on_host())'"#;
     let said = Cluster::of(2, "").node(1).script(script).ok();
-    assert!((16..32).contains(&said.trim().parse().unwrap_or(0)), "{said}");
+    assert!(
+        (16..32).contains(&said.trim().parse().unwrap_or(0)),
+        "{said}"
+    );
 }
 
 #[test]

@@ -14,7 +14,12 @@ use crate::job::Job;
 use crate::process::deputy::DeputyThread;
 
 /// Grants the right to close such a file, and a preview: of one that `is_new`, or of the text that [home keeps](crate::procfs) until its end.
-pub(super) fn generated(job: &Job, thread: &DeputyThread, fd: i32, is_new: bool) -> Option<OpenFile> {
+pub(super) fn generated(
+    job: &Job,
+    thread: &DeputyThread,
+    fd: i32,
+    is_new: bool,
+) -> Option<OpenFile> {
     let (deputy, link) = (&thread.deputy, format!("/proc/{}/fd/{fd}", thread.tid));
     let path = fs::read_link(&link).ok()?.to_string_lossy().into_owned();
     let offset = FdInfo::of(deputy.pid, fd).ok()?.position();
@@ -37,8 +42,14 @@ pub(super) fn generated(job: &Job, thread: &DeputyThread, fd: i32, is_new: bool)
     })
 }
 
-fn unread(job: &Job, thread: &DeputyThread, fd: i32, (link, path): (&str, String)) -> Option<Preview> {
-    let attrs = attrs_at(&CString::new(link).ok()?).filter(|attrs| attrs.kind() == libc::S_IFREG)?;
+fn unread(
+    job: &Job,
+    thread: &DeputyThread,
+    fd: i32,
+    (link, path): (&str, String),
+) -> Option<Preview> {
+    let attrs =
+        attrs_at(&CString::new(link).ok()?).filter(|attrs| attrs.kind() == libc::S_IFREG)?;
     let cpus = &job.procfs.cpus;
     let text = match cpus.file(thread, fd) {
         // These would take a round trip of their own.
@@ -49,7 +60,9 @@ fn unread(job: &Job, thread: &DeputyThread, fd: i32, (link, path): (&str, String
     };
     // The guest may read a part of it on its host, and the rest here.
     let is_kept = |text: &Vec<u8>| thread.deputy.proc_files().keep((fd, path, text.clone()));
-    let text = text.filter(|text| (1..=PREVIEW_MAX).contains(&text.len())).filter(is_kept);
+    let text = text
+        .filter(|text| (1..=PREVIEW_MAX).contains(&text.len()))
+        .filter(is_kept);
     Some(Preview::Unread(Box::new(attrs), text))
 }
 
@@ -60,8 +73,17 @@ fn describes_resources(path: &str) -> bool {
         Vec::from_iter(path.split('/').skip(1))[..],
         ["sys", "fs", "cgroup", ..]
             | ["sys", "kernel", "mm", "transparent_hugepage", ..]
-            | ["sys", "devices", "system", "cpu", "online" | "possible" | "present"]
-            | ["proc", "cgroups" | "filesystems" | "loadavg" | "meminfo" | "version"]
+            | [
+                "sys",
+                "devices",
+                "system",
+                "cpu",
+                "online" | "possible" | "present"
+            ]
+            | [
+                "proc",
+                "cgroups" | "filesystems" | "loadavg" | "meminfo" | "version"
+            ]
             | ["proc", "sys", "vm", "overcommit_memory" | "max_map_count"]
             | ["proc", _, "cgroup" | "mountinfo" | "mounts"]
     )

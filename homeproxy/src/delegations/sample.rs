@@ -25,7 +25,9 @@ pub(super) fn take(
     let affinities = threads.flat_map(|tid| [Probe::Affinity(tid), Probe::AffinityWord(tid)]);
     // Only the standard streams: to any other device `TCGETS` may mean something else.
     let streams = (0..3).flat_map(|fd| [Probe::Terminal(fd), Probe::Flags(fd)]);
-    let all = (0..LIMITS).map(Probe::Limit).chain([Probe::System, Probe::Children, Probe::Times]);
+    let all = (0..LIMITS)
+        .map(Probe::Limit)
+        .chain([Probe::System, Probe::Children, Probe::Times]);
     let all = Vec::from_iter(all.chain(affinities).chain(streams));
     let base = thread.place.address + mailbox.data_offset() + AT as u64;
     let affinity = |tid: i32, bytes: usize, at| {
@@ -34,7 +36,10 @@ pub(super) fn take(
     let call = |(probe, at): (&Probe, u64)| match *probe {
         Probe::Limit(resource) => (Call::new(libc::SYS_getrlimit, &[resource.into(), at]), 16),
         Probe::System => (Call::new(libc::SYS_sysinfo, &[at]), 112),
-        Probe::Children => (Call::new(libc::SYS_getrusage, &[libc::RUSAGE_CHILDREN as u64, at]), 144),
+        Probe::Children => (
+            Call::new(libc::SYS_getrusage, &[libc::RUSAGE_CHILDREN as u64, at]),
+            144,
+        ),
         Probe::Times => (Call::new(libc::SYS_times, &[at]), 32),
         Probe::Affinity(tid) => (affinity(tid, ROOM_BYTES, at), 0),
         Probe::AffinityWord(tid) => (affinity(tid, 8, at), 0),

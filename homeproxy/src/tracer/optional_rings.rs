@@ -17,7 +17,14 @@ impl Tracer {
     /// Watches a new program or thread if it has libuv, unless the job stays at home.
     pub(super) fn watch_for_rings(&mut self, tid: i32, pid: i32) {
         if self.job.setup.kept != Kept::Home && self.job.debuggers.has_libuv(pid) {
-            self.watch_at_least(tid, if tid == pid { PROGRAM_CALLS } else { THREAD_CALLS });
+            self.watch_at_least(
+                tid,
+                if tid == pid {
+                    PROGRAM_CALLS
+                } else {
+                    THREAD_CALLS
+                },
+            );
         }
     }
 

@@ -10,7 +10,9 @@ pub(super) fn set_up(worker: &mut Worker, call: Syscall) -> Verdict {
     let (outer, files) = (call.thread.outer, &worker.supervisor.files.local);
     let mappings = || {
         let text = std::fs::read(format!("/proc/{outer}/maps")).ok()?;
-        Some(maps::at_home(&text, |inode, name| files.home_of(inode, name)))
+        Some(maps::at_home(&text, |inode, name| {
+            files.home_of(inode, name)
+        }))
     };
     let stack = || stack_pointer(outer.raw());
     match optional_ring::is_asked_for(outer.raw(), call.args, stack, mappings) {

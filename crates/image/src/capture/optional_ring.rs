@@ -76,5 +76,7 @@ fn has_signature(tid: i32, lines: &[Line]) -> bool {
         pieces.find_map(|from| search(line, from, PIECE_BYTES))
     };
     let found = (lines.iter().find_map(as_last)).or_else(|| lines.iter().find_map(anywhere));
-    found.inspect(|offset| LAST.store(*offset, Relaxed)).is_some()
+    found
+        .inspect(|offset| LAST.store(*offset, Relaxed))
+        .is_some()
 }

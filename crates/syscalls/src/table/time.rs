@@ -36,8 +36,12 @@ pub(super) const ROWS: &[Row] = &[
         &[Out(bytes(16)), Out(bytes(8))],
         "the host node's clock",
     ),
-    special(98, "getrusage", &[Int32, Out(bytes(144))], CPU_TIME).needs(Needs::Sample).replays(Replay::Repeats),
-    special(100, "times", &[Out(bytes(32))], CPU_TIME).needs(Needs::Sample).replays(Replay::Repeats),
+    special(98, "getrusage", &[Int32, Out(bytes(144))], CPU_TIME)
+        .needs(Needs::Sample)
+        .replays(Replay::Repeats),
+    special(100, "times", &[Out(bytes(32))], CPU_TIME)
+        .needs(Needs::Sample)
+        .replays(Replay::Repeats),
     home(159, "adjtimex", &[InOut(bytes(208))], ""),
     home(
         164,

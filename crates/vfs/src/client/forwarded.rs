@@ -400,8 +400,7 @@ impl Client {
                     table.set_sample(caller, granted.sample);
                 } else if let Some(file) = &mut granted.file {
                     // Another reply may have told of a later state.
-                    file.preview
-                        .take_if(|of| !matches!(of, Preview::Text(_)));
+                    file.preview.take_if(|of| !matches!(of, Preview::Text(_)));
                 }
                 table.end_refresh(&call.refreshed, &granted.attrs);
                 table.set_descriptors(granted.descriptors.filter(|_| !call.overlaps.descriptors));

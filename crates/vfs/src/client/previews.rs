@@ -59,15 +59,26 @@ impl FdTable {
     }
 
     /// Answers what the C library and Python ask about a generated file before they read it.
-    pub(super) fn preview_unread(&mut self, caller: &Caller, fd: i32, command: Command) -> Option<Answer> {
+    pub(super) fn preview_unread(
+        &mut self,
+        caller: &Caller,
+        fd: i32,
+        command: Command,
+    ) -> Option<Answer> {
         let (replies, (file, _)) = (self.replies, self.use_file(fd)?);
-        let fresh = file.preview.as_ref().filter(|of| of.is_fresh(caller, replies));
+        let fresh = file
+            .preview
+            .as_ref()
+            .filter(|of| of.is_fresh(caller, replies));
         let Preview::Unread(attrs, text) = &fresh?.content else {
             return None;
         };
         match command {
             Command::Attrs(format) => Some(Answer::Output(0, attrs.encode(format))),
-            Command::Seek { offset: 0, whence: libc::SEEK_CUR } if text.is_some() => Some(Answer::Value(0)),
+            Command::Seek {
+                offset: 0,
+                whence: libc::SEEK_CUR,
+            } if text.is_some() => Some(Answer::Value(0)),
             Command::IsTerminal if text.is_some() => Some(Answer::Value(-i64::from(libc::ENOTTY))),
             _ => None,
         }

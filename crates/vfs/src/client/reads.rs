@@ -53,7 +53,11 @@ impl FdTable {
         };
         self.touch(shared);
         self.try_read(shared, caller, fd, offset, bytes)
-            .or_else(|| offset.is_none().then(|| self.preview_text(caller, fd, bytes))?)
+            .or_else(|| {
+                offset
+                    .is_none()
+                    .then(|| self.preview_text(caller, fd, bytes))?
+            })
             .ok_or_else(|| match has_credit {
                 true => self.renewal(fd),
                 false if self.is_delegated_as(fd, Opened::Generated) => self.miss(fd, bytes),

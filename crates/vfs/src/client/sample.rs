@@ -75,7 +75,12 @@ impl FdTable {
             .map(|taken| Sample { answers, taken });
     }
 
-    pub(super) fn probe(&mut self, caller: &Caller, probe: Probe, room: u64) -> Result<Answer, Ask> {
+    pub(super) fn probe(
+        &mut self,
+        caller: &Caller,
+        probe: Probe,
+        room: u64,
+    ) -> Result<Answer, Ask> {
         if matches!(probe, Probe::System | Probe::Children | Probe::Times) {
             self.sample_renewals = RENEWALS;
         }

@@ -213,7 +213,8 @@ impl FdTable {
             file.streams = caller.isolation.if_alone().is_some()
                 && bytes <= STREAM_WRITE_MAX
                 && misses >= STREAM_MISSES_MIN;
-            let is_search_due = is_private && misses >= SEARCH_MISSES_MIN && misses.is_power_of_two();
+            let is_search_due =
+                is_private && misses >= SEARCH_MISSES_MIN && misses.is_power_of_two();
             file.writers = match is_only_writer {
                 true => Some(Writers::OnlyThis),
                 false => is_search_due.then_some(Writers::Unknown),
@@ -319,12 +320,23 @@ mod tests {
 
     #[test]
     fn the_credit_of_an_empty_pipe_covers_just_the_writes_that_the_kernel_takes() {
-        for sizes in [&[1][..], &[1000], &[2049], &[4096], &[4097], &[1, 4096], &[3000, 9000, 70], &[8192, 1, 4095, 5000]] {
+        for sizes in [
+            &[1][..],
+            &[1000],
+            &[2049],
+            &[4096],
+            &[4097],
+            &[1, 4096],
+            &[3000, 9000, 70],
+            &[8192, 1, 4095, 5000],
+        ] {
             let (_reader, mut writer) = std::io::pipe().unwrap();
             fcntl(writer.as_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).unwrap();
             let mut left = fcntl(writer.as_fd(), FcntlArg::F_GETPIPE_SZ).unwrap() as u64;
             for &bytes in sizes.iter().cycle() {
-                let is_taken = writer.write(&vec![0; bytes]).is_ok_and(|written| written == bytes);
+                let is_taken = writer
+                    .write(&vec![0; bytes])
+                    .is_ok_and(|written| written == bytes);
                 let rest = left.checked_sub(cost_in_pipe(bytes as u64, left));
                 assert_eq!(rest.is_some(), is_taken, "{sizes:?} with {left} left");
                 let Some(rest) = rest else { break };

@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use anyhow::{Context, ensure};
 use image::checkpoint::file::Writer;
 use image::checkpoint::schema::{Socket, SocketPair, Target};
-use nix::sys::socket::{self, AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, sockopt};
+use nix::sys::socket::{self, AddressFamily, MsgFlags, SockFlag, SockType, sockopt};
 
 use super::{SocketKind, refill};
 use crate::checkpoint::descriptors::Found;
