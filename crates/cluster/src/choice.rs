@@ -207,6 +207,7 @@ fn soonest(request: &Request<'_>, nodes: &Nodes, mut figures: Figures, now: Dura
         !request.is_running() && request.pool.is_empty() && nodes.has_enough_for(*executable)
     });
     let is_wanted = |id: &NodeId| *id != here && unfed.is_none_or(|it| nodes.has_begun(*id, it));
+    let mostly_waits = cost::mostly_waits(request, nodes);
     let (mut objection, mut best) = (Why::NothingKnown, None::<Estimate>);
     for id in nodes.ids().filter(is_wanted) {
         figures.nodes += 1;
@@ -216,6 +217,10 @@ fn soonest(request: &Request<'_>, nodes: &Nodes, mut figures: Figures, now: Dura
         } else if let Some(there) = cost::estimate(id, request, nodes) {
             match staying {
                 _ if is_forced => {}
+                Some(staying) if there.is_dear(&staying) && !mostly_waits => {
+                    objection = objection.max(Why::NoGain);
+                    continue;
+                }
                 Some(staying) if there.beats(&staying) => {}
                 Some(staying) if there.is_too_far(&staying) => {
                     objection = Why::TooFar;
@@ -241,7 +246,7 @@ fn soonest(request: &Request<'_>, nodes: &Nodes, mut figures: Figures, now: Dura
         Stage::Ordered(why) => why,
         _ if !cost::has_memory(here, request, nodes) && !request.is_running() => Why::MemoryShort,
         _ if here == nodes.home && nodes.options.spares_home => Why::SparesHome,
-        _ if best.node == nodes.home && cost::mostly_waits(request, nodes) => Why::Forwarding,
+        _ if best.node == nodes.home && mostly_waits => Why::Forwarding,
         _ => Why::Sooner,
     };
     Decision {

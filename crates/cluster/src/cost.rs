@@ -26,6 +26,10 @@ pub(crate) struct Estimate {
     sending: f64,
     /// Threads for each core there.
     crowding: f64,
+    /// Threads for each core of reference speed there, whatever their priority: the price of a core, which others pay.
+    price: f64,
+    /// Whether it would take its core from other jobs or users.
+    displaces: bool,
     round_trip: f64,
     /// Tells equals apart, in another way for each job. Otherwise all would take the same node.
     lot: u64,
@@ -39,6 +43,11 @@ impl Estimate {
     /// Whether the process is better off there than where it is `staying`, once it has moved.
     pub(crate) fn beats(&self, staying: &Estimate) -> bool {
         (self.weighted(), self.crowding) < (staying.weighted(), staying.crowding)
+    }
+
+    /// Whether others would lose more there than they gain where it is `staying`. Its priority at home must not decide that.
+    pub(crate) fn is_dear(&self, staying: &Estimate) -> bool {
+        self.displaces && self.price > staying.price
     }
 
     /// Whether only the network keeps it from that.
@@ -114,11 +123,9 @@ pub(crate) fn estimate(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> Opti
         .max(beside_others + waiting + starting(id, request, nodes))
         .max(transferring(id, request, nodes));
 
-    let is_shared = match request.stage {
-        // Measured loads have fractions.
-        Stage::Running(_) => (ours + others).round() > (cores - threads).max(0.0),
-        _ => false,
-    };
+    // Measured loads have fractions.
+    let is_full = (ours + others).round() > (cores - threads).max(0.0);
+    let is_shared = is_full && matches!(request.stage, Stage::Running(_));
     let is_cold = |executable| !request.is_running() && !nodes.has_files(id, executable);
     let arrives = !is_here || !request.is_running();
     let factors = [
@@ -142,6 +149,9 @@ pub(crate) fn estimate(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> Opti
         moving,
         sending,
         crowding,
+        price: (ours + others + threads) / left / f64::from(load.speed),
+        // The programs of a build are short, and their number is limited by its slots.
+        displaces: is_full && others.round() > 0.0 && !matches!(request.stage, Stage::Program),
         round_trip: route.map_or(0.0, |route| route.round_trip()),
         lot: nodes.lot(id),
     })

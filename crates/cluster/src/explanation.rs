@@ -103,7 +103,7 @@ impl Decision {
             Why::NoGuests => "no other node that it may use accepts guests",
             Why::NotAllowed => "it cannot run on any other node",
             Why::NoMemory => "no other node has enough free memory",
-            Why::NoGain => "no other node would finish it sooner",
+            Why::NoGain => "no other node would finish it sooner without delaying others more",
             Why::TooFar => "the network would cost more time than another core saves",
             Why::Locked => "it is locked (--lock)",
             Why::KeptHome => "it was started with --home",

@@ -172,8 +172,8 @@ impl Ledger {
                 .iter()
                 .flat_map(|claim| claim.from.into_iter().chain([claim.to]))
         };
-        let last_grants = nodes().filter_map(|node| self.accounts.get(&node)?.last_grant);
-        if { last_grants }.any(|(number, to)| number > version && to != job) {
+        let mut last_grants = nodes().filter_map(|node| self.accounts.get(&node)?.last_grant);
+        if last_grants.any(|(number, to)| number > version && to != job) {
             return Answer::Outdated;
         }
         let moves = claims.iter().filter(|claim| claim.from.is_some()).count();
@@ -192,7 +192,9 @@ impl Ledger {
         let mut cores =
             (self.holders.get(&job)).map_or_else(Counts::default, |it| it.cores.clone());
         for claim in claims {
-            claim.from.inspect(|from| cores.add(*from, -claim.cores));
+            if let Some(from) = claim.from {
+                cores.add(from, -claim.cores);
+            }
             cores.add(claim.to, claim.cores);
             let memory = &mut self.accounts.entry(claim.to).or_default().memory;
             memory.retain(|(until, _)| now < *until + LOAD_AGE_MAX);

@@ -167,7 +167,7 @@ impl Nodes {
     }
 
     /// Replaces the offers. Their loads include the job's own threads, of which there are `ours`.
-    pub(crate) fn offer(&mut self, offers: &[Offer], ours: &Counts) {
+    pub(crate) fn offer(&mut self, offers: &[Offer], ours: &Counts, is_serving: bool) {
         let mut former = std::mem::take(&mut self.all);
         for offer in offers {
             let load = offer.load;
@@ -178,8 +178,8 @@ impl Nodes {
                 files: HashMap::new(),
                 not_before: Duration::ZERO,
             });
-            // Each guest may keep a thread at home busy.
-            let ours = match load.node == self.home {
+            // Each guest that is served may keep a thread at home busy.
+            let ours = match load.node == self.home && is_serving {
                 true => ours.all(),
                 false => ours.on(load.node),
             };

@@ -24,7 +24,7 @@ use crate::learned::{Entry, Run, Usage, next_peak};
 use crate::load::NodeId;
 use crate::nodes::{Counts, Nodes, Offer, Terms};
 use crate::program::{Executable, Program};
-use crate::tuning::{STARTED_SECONDS, SUCCESSOR_WITHIN};
+use crate::tuning::{SERVES_SECONDS, STARTED_SECONDS, SUCCESSOR_WITHIN};
 pub use budget::{Budget, Group};
 use kinds::{Expected, Kinds};
 pub use occupancy::Occupancy;
@@ -108,7 +108,8 @@ impl Slots {
         if take(&mut self.has_forked_since_offer) && active.on(self.nodes.home) == 0.0 {
             active.add(self.nodes.home, 1.0);
         }
-        self.nodes.offer(offers, &active);
+        let is_serving = served - self.nodes.served >= SERVES_SECONDS;
+        self.nodes.offer(offers, &active, is_serving);
         self.renew_reservations();
         // Otherwise each program of a serial script would drive the next one away, by having been served.
         let at_work = self.count(Process::holds_slot).all() + self.waiting.len() as f64;

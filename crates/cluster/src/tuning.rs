@@ -45,6 +45,8 @@ pub(crate) const THRASHING: f64 = 10.0;
 pub(crate) const OWN_PRIORITY: f64 = 4.0;
 /// CPU seconds of home, and of the guests that it has served with them, with which a job's counts begin.
 pub(crate) const SERVED_AT_FIRST: (f64, f64) = (0.5, 4.0);
+/// CPU time of home between two offers from which a part of its load may be the job's own serving.
+pub(crate) const SERVES_SECONDS: f64 = 0.05;
 /// Most of a core of home that a guest may take for each core that it computes on. A dearer one is better off at home.
 pub(crate) const SERVING_MAX: f64 = 0.5;
 /// Share of its cores that serving must leave, for home to count as idle.

@@ -69,7 +69,11 @@ fn decide(change: impl FnOnce(&mut Case)) -> (NodeId, Why) {
     };
     change(&mut case);
     let (mut nodes, none) = (Nodes::new(HOME, case.options), &Counts::default());
-    nodes.offer(&case.loads.map(|load| Offer::new(load, case.link)), none);
+    nodes.offer(
+        &case.loads.map(|load| Offer::new(load, case.link)),
+        none,
+        false,
+    );
     let Case {
         stage,
         nature,
@@ -282,4 +286,24 @@ fn the_circumstances_of_an_execve_come_before_slots() {
     ] {
         assert_eq!(prescribe(&birth, &nodes), expected, "{birth:?}");
     }
+}
+
+#[test]
+fn a_guest_does_not_go_home_to_push_other_guests_aside() {
+    let hosting = |node, runnable| Load {
+        runnable,
+        guests: 2,
+        ..busy(node, 1, 0.0)
+    };
+    // At home it would have two thirds of the core, by its priority, and here it has half.
+    let crowded = |it: &mut Case| {
+        (it.here, it.loads) = (HOST, [hosting(0, 2.0), hosting(1, 1.0)]);
+        it.loads[0].speed = 1.4;
+    };
+    assert_eq!(decide(crowded), (HOST, Why::NoGain));
+    let waiting = |it: &mut Case| {
+        crowded(it);
+        it.usage = needing(60.0, 100_000.0);
+    };
+    assert_eq!(decide(waiting), (HOME, Why::Forwarding));
 }

@@ -165,7 +165,7 @@ impl World {
         }
     }
 
-    /// Tells the ledger what a job holds, and the job what the nodes offer. A command knows them by the gossip of its node, and a build knows all.
+    /// Tells the ledger what a job holds, and the job what the nodes offer. A command knows them by the gossip of its home, and a build knows all.
     pub(crate) fn renew_offers(&mut self, job: JobKey) {
         let (home, now) = (self.scheduler(job).home, self.time());
         let mut known = match job {
@@ -173,10 +173,12 @@ impl World {
                 let here = self.processes[process as usize].node;
                 let is_open = |it: &Known| {
                     let node = it.load.node.0 as u32;
-                    node != home && it.age(now) <= LOAD_AGE_MAX && self.has_features(process, node)
+                    ![home, here].contains(&node)
+                        && it.age(now) <= LOAD_AGE_MAX
+                        && self.has_features(process, node)
                 };
                 let mut known = Vec::from_iter(
-                    self.boards[here as usize]
+                    self.boards[home as usize]
                         .window()
                         .iter()
                         .copied()
