@@ -125,7 +125,7 @@ pub(crate) fn estimate(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> Opti
 
     // Measured loads have fractions.
     let is_full = (ours + others).round() > (cores - threads).max(0.0);
-    let is_shared = is_full && matches!(request.stage, Stage::Running(_));
+    let is_shared = is_full && matches!(request.stage, Stage::Running(_) | Stage::Program);
     let is_cold = |executable| !request.is_running() && !nodes.has_files(id, executable);
     let arrives = !is_here || !request.is_running();
     let factors = [
@@ -241,7 +241,7 @@ fn starting(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> f64 {
         Stage::Program => route.starting(),
         Stage::Command { files, is_measured } => {
             // Once a program has run on a host, home has its history, and fills the caches in one go.
-            let is_trial = route.cold_round_trips().is_none() && !is_measured;
+            let is_trial = route.fills_caches_slowly() && !is_measured;
             let trial = if is_trial { TRIAL_SECONDS } else { 0.0 };
             route.starting() + route.starting_runtime() + route.copying(files as f64) + trial
         }

@@ -80,9 +80,14 @@ impl Route {
         RUNTIME + self.sending(RUNTIME_ROUND_TRIPS, 0.0)
     }
 
-    /// Round trips that a guest may spend on filling its host's caches. `None`: that would take too long.
-    pub fn cold_round_trips(&self) -> Option<f64> {
-        (COLD_ROUND_TRIPS * self.link.round_trip <= COLD_SECONDS_MAX).then_some(COLD_ROUND_TRIPS)
+    /// Round trips that a guest may spend on filling its host's caches.
+    pub fn cold_round_trips(&self) -> f64 {
+        COLD_ROUND_TRIPS.min(COLD_SECONDS_MAX / self.link.round_trip)
+    }
+
+    /// Whether a program with many files needs more than those.
+    pub fn fills_caches_slowly(&self) -> bool {
+        self.cold_round_trips() < COLD_ROUND_TRIPS
     }
 
     /// Seconds that it takes to copy so many bytes of mapped files to the host.

@@ -83,7 +83,7 @@ pub(crate) struct Record {
     pub(crate) typical: Run,
     /// Those of the present job, and those of them on a host. What earlier jobs have shown counts only until there is one.
     pub(crate) runs: u32,
-    measured_runs: u32,
+    pub(crate) measured_runs: u32,
 }
 
 impl Record {
@@ -93,7 +93,10 @@ impl Record {
         let mean_of = |runs| move |old: f64, new: f64| old + (new - old) / f64::from(runs);
         let (old, new) = (self.typical.usage, run.usage);
         let traffic = match (run.is_measured, self.typical.is_measured) {
-            (true, _) => old.traffic.zip(new.traffic, mean_of(self.measured_runs)),
+            // The first run on a host has filled its caches, so the second one replaces it.
+            (true, _) => old
+                .traffic
+                .zip(new.traffic, mean_of(self.measured_runs.max(2) - 1)),
             (false, false) => old.traffic.zip(new.traffic, mean_of(self.runs)),
             // An estimate does not replace a count. But this job's runs may be longer than the last job's.
             (false, true) if self.runs == 1 => old.rate().times(new.cpu),

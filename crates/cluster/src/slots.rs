@@ -156,6 +156,7 @@ impl Slots {
     pub fn steps(&mut self, may_wait: impl Fn(Pid) -> bool, now: Duration) -> Vec<Step> {
         if take(&mut self.has_freed_slot) {
             self.placing_until = self.placing_until.max(now + SUCCESSOR_WITHIN);
+            self.next_round = self.next_round.min(self.placing_until);
         }
         let mut steps = Vec::new();
         self.round(now, &mut steps);
@@ -293,7 +294,10 @@ impl Slots {
             self.command_bytes = Some(next_peak(expected, process.usage.memory));
         }
         if (process.has_executed || has_ended) && process.state != State::Waiting {
-            let run = process.run(self.nodes.home);
+            let run = process.run(
+                self.nodes.home,
+                !self.kinds.has_run_on_host(process.program),
+            );
             // The next job needs to know neither helpers nor wrappers.
             let is_command = process.parent.is_none() && self.nodes.options.places;
             let is_lesson = is_command || run.is_measured || run.usage.may_compute();

@@ -37,7 +37,7 @@ pub const LEAVE_ABOVE: f64 = 0.05;
 pub(crate) const STAYS: f64 = 0.8;
 /// Factor for a host that lacks a program's files: copies cost home.
 pub(crate) const COLD: f64 = 1.1;
-/// Factor for a node on which a long process takes its core from others. They lose what it gains, and a pool waits for its slowest worker.
+/// Factor for a node on which a process takes its core from others. They lose what it gains, and a pool waits for its slowest worker.
 pub(crate) const SHARED: f64 = 1.5;
 /// Factor for a node without the memory for a process: it swaps.
 pub(crate) const THRASHING: f64 = 10.0;

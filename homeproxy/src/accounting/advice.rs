@@ -1,8 +1,8 @@
 //! The one change that would make a job faster, if its figures show one: a pure function of those.
 
 use crate::accounting::idle_time::Cause;
-use crate::accounting::report::Figures;
-use crate::accounting::waits::FILE_COPY;
+use crate::accounting::report::{self, Figures};
+use crate::accounting::waits::{FILE_COPY, Target};
 
 /// Waits for home matter if they take more than one part in so many of the job.
 const NOTABLE_SHARE: u64 = 5;
@@ -23,6 +23,38 @@ const LOOKUPS: &[&str] = &[
 const READS: &[&str] = &["read", "pread64", "readv"];
 const WRITES: &[&str] = &["write", "pwrite64", "writev"];
 
+/// Calls by which a database guards its file.
+const LOCKS: &[&str] = &["fcntl", "flock", "fsync", "fdatasync"];
+/// Calls that change a directory.
+const CHANGES: &[&str] = &[
+    "mkdir",
+    "mkdirat",
+    "unlink",
+    "unlinkat",
+    "rename",
+    "renameat",
+    "renameat2",
+    "rmdir",
+];
+/// Calls of an event loop, and of the messages that it passes.
+const MESSAGES: &[&str] = &[
+    "epoll_wait",
+    "epoll_pwait",
+    "epoll_ctl",
+    "poll",
+    "ppoll",
+    "select",
+    "pselect6",
+    "sendto",
+    "sendmsg",
+    "recvfrom",
+    "recvmsg",
+];
+/// Calls by which a process starts a program and waits for it.
+const STARTS: &[&str] = &[
+    "clone", "clone3", "fork", "vfork", "execve", "wait4", "waitid", "pipe2",
+];
+
 /// Returns the advice, with its reason.
 pub(crate) fn advice(figures: &Figures) -> Option<String> {
     let has_children = figures.totals.processes > 1;
@@ -40,7 +72,62 @@ pub(crate) fn advice(figures: &Figures) -> Option<String> {
         }
         cause => cause,
     };
-    for_waits(figures).or_else(|| cause.map(|cause| cause.explain(&figures.command)))
+    let for_cause = |cause: &Cause| match cause {
+        Cause::Distance(ms) => for_distance(figures, *ms),
+        _ => None,
+    };
+    for_waits(figures)
+        .or_else(|| cause.and_then(for_cause))
+        .or_else(|| cause.map(|cause| cause.explain(&figures.command)))
+}
+
+/// Names the habit that has cost the job most of its round trips of `ms` milliseconds, if one stands out.
+fn for_distance(figures: &Figures, ms: u32) -> Option<String> {
+    let calls = || figures.calls.iter().filter(|(call, _)| *call != FILE_COPY);
+    let cost_us = |kinds: &[&[&str]]| {
+        let meant = calls().filter(|(call, _)| kinds.iter().any(|kind| kind.contains(call)));
+        meant.fold(0, |sum, (_, cost)| cost.distance_us.saturating_add(sum))
+    };
+    let is_stream = |target: &Target| matches!(target, Target::Pipe | Target::Socket);
+    let streams = figures.targets.iter().filter(|(it, _)| is_stream(it));
+    let streams_us = streams.fold(0, |sum, (_, us)| us.saturating_add(sum));
+    let directory = figures.targets.iter().find(|(it, _)| !is_stream(it));
+    let files = directory.map_or("files".to_owned(), |(it, _)| {
+        format!("files in {}", report::name(it))
+    });
+    let data_us = cost_us(&[READS, WRITES]);
+    let habits = [
+        (
+            // A database looks at its file and its journal with each lock.
+            cost_us(&[LOCKS]).saturating_mul(2),
+            format!("each lock or sync of {files}"),
+            "keep such a database in memory, or use fewer transactions",
+        ),
+        (
+            cost_us(&[MESSAGES]).saturating_add(data_us.min(streams_us)),
+            "each message through a pipe or socket".to_owned(),
+            "give each worker larger pieces of work, or let it write to a file",
+        ),
+        (
+            cost_us(&[LOOKUPS, CHANGES]),
+            format!("each lookup of {files} that the host has not cached"),
+            "run it again if they do not change; otherwise use fewer files",
+        ),
+        (
+            data_us.saturating_sub(streams_us),
+            format!("each read or write of {files} that are shared or changing"),
+            "give each process a file of its own, or larger buffers",
+        ),
+        (
+            cost_us(&[STARTS]),
+            "each start of a program".to_owned(),
+            "let each program do more, as with `xargs -n`",
+        ),
+    ];
+    let (us, habit, remedy) = habits.into_iter().max_by_key(|(us, ..)| *us)?;
+    let all_us = calls().fold(0, |sum, (_, cost)| cost.distance_us.saturating_add(sum));
+    (us > all_us / 3 && us > notable_us(figures) / 4)
+        .then(|| format!("{habit} costs a round trip of {ms} ms: {remedy}"))
 }
 
 /// Whether guests have waited long for round trips, and longer than for the copies that a second run is spared.
@@ -140,8 +227,31 @@ mod tests {
                 (f.idle_cause, f.distance) = (Some(Cause::FirstRun), Some(Cause::Distance(10)))
             })
         };
-        assert!(far("openat").starts_with("a round trip to the hosts takes 10 ms"));
+        assert!(far("getpriority").starts_with("a round trip to the hosts takes 10 ms"));
         assert!(far(FILE_COPY).starts_with("first run"));
+    }
+
+    #[test]
+    fn the_habit_that_costs_the_round_trips_is_named() {
+        let data = || Target::Directory("/data".into());
+        let cases = [
+            (
+                "fcntl",
+                data(),
+                "each lock or sync of files in /data costs a round trip of 10 ms",
+            ),
+            ("newfstatat", data(), "each lookup of files in /data"),
+            ("write", data(), "each read or write of files in /data"),
+            ("write", Target::Pipe, "each message through a pipe"),
+            ("epoll_pwait", data(), "each message through a pipe"),
+            ("execve", data(), "each start of a program"),
+        ];
+        for (call, target, expected) in cases {
+            let advice = with(call, 20, |f| {
+                (f.distance, f.targets) = (Some(Cause::Distance(10)), vec![(target, 20 * SECOND)])
+            });
+            assert!(advice.starts_with(expected), "{advice}");
+        }
     }
 
     #[test]

@@ -69,15 +69,13 @@ pub(crate) enum Fact<'a> {
     Memory { node: u32, limit: u64, used: u64 },
 }
 
-/// CPU time of a process, with the names of the statistics.
-#[derive(Debug, Clone, Copy, Default, Serialize)]
+/// CPU time of a process, as home's kernel has counted it.
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct CpuUse {
-    /// User time at home, counted in ticks, and on other nodes.
-    pub(super) cpu_home_us: u64,
-    pub(super) cpu_away_us: u64,
-    /// User and system time at home, exactly.
-    #[serde(skip)]
-    pub(super) all_home_us: u64,
+    /// User time, counted in ticks.
+    pub(super) user_us: u64,
+    /// User and system time, exactly.
+    pub(super) all_us: u64,
 }
 
 /// A program as at its execve.

@@ -155,14 +155,13 @@ impl Journal {
     }
 
     /// Reads and records the CPU time of a process that is about to end, as far as that was asked for.
-    pub(crate) fn sample_cpu_time(&self, pid: i32, elsewhere: CpuTime) {
+    pub(crate) fn sample_cpu_time(&self, pid: i32) {
         let mut used = CpuUse::default();
         if self.is_profiled {
-            used.all_home_us = cpu_time_us(pid);
+            used.all_us = cpu_time_us(pid);
         }
         if self.file.is_some() {
-            used.cpu_home_us = CpuTime::in_ticks(pid).unwrap_or_default().user_ns / 1000;
-            used.cpu_away_us = elsewhere.user_ns / 1000;
+            used.user_us = CpuTime::in_ticks(pid).unwrap_or_default().user_ns / 1000;
         }
         self.record(pid, Fact::Used(used));
     }
@@ -197,7 +196,7 @@ impl Journal {
         drop(consumers);
         for pid in living {
             let used = CpuUse {
-                all_home_us: cpu_time_us(pid),
+                all_us: cpu_time_us(pid),
                 ..CpuUse::default()
             };
             self.record(pid, Fact::Used(used));

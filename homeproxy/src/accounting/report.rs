@@ -7,8 +7,9 @@ use crate::accounting::waits::{CallCost, Target};
 
 /// Most entries of a list in one line.
 const LISTED_MAX: usize = 4;
-/// Least speed-up that is shown as one.
-const GAIN_MIN: f64 = 1.05;
+/// Least estimate that is shown as a speed-up. A wider job has more CPU time than at home alone, since each worker has its own
+/// start and caches, and so has a guest, whose calls are intercepted.
+const GAIN_MIN: f64 = 1.35;
 
 /// The figures of a job that has ended.
 #[derive(Debug, Clone, Default)]
@@ -67,7 +68,7 @@ impl Figures {
         self.cpu_us() / self.elapsed_us.max(1) as f64
     }
 
-    /// Compares the elapsed time with the least that home would need for the job's CPU time, if all cores were equally fast.
+    /// Compares the elapsed time with the time that home would need for the job's CPU time, if all cores were equally fast.
     fn answer(&self) -> String {
         let elapsed = time(self.elapsed_us);
         if self.away_us() == 0 {
@@ -75,10 +76,10 @@ impl Figures {
         }
         let alone = time((self.cpu_us() / self.home_cores) as u64);
         let gain = match self.cores() / self.home_cores {
-            gain @ GAIN_MIN.. => format!("a speed-up of {gain:.1}"),
+            gain @ GAIN_MIN.. => format!("a speed-up of about {gain:.1}"),
             _ => "no evident gain".to_owned(),
         };
-        format!("{elapsed}; home alone would need at least {alone} (estimate): {gain}")
+        format!("{elapsed}; its CPU time would keep home busy for {alone}: {gain}")
     }
 
     /// Returns the sums of all calls.
@@ -227,7 +228,7 @@ mod tests {
             options: Options::default(),
         };
         let expected = [
-            "elapsed          5.0 s; home alone would need at least 8.0 s (estimate): a speed-up of 1.6",
+            "elapsed          5.0 s; its CPU time would keep home busy for 8.0 s: a speed-up of about 1.6",
             "busy cores       1.6 on average, home has 1; processes: 104",
             "CPU time         4.5 s on node near (home), 3.5 s on node far; home proxy 250 ms",
             "waited for home  1.2 s summed over threads, round trips: 600",
@@ -244,7 +245,14 @@ mod tests {
             home_cores: 8.0,
             ..figures
         };
-        assert!(large_home.report()[0].ends_with("at least 1.0 s (estimate): no evident gain"));
+        assert!(large_home.report()[0].ends_with("busy for 1.0 s: no evident gain"));
+        // Its second worker alone may have added that much CPU time.
+        let close = Figures {
+            elapsed_us: 6_500_000,
+            home_cores: 1.0,
+            ..large_home
+        };
+        assert!(close.report()[0].ends_with("no evident gain"));
     }
 
     #[test]

@@ -59,7 +59,10 @@ struct Process {
     downtime_us: u64,
     /// Time from then until all of its memory had come.
     transfer_us: u64,
-    #[serde(flatten)]
+    /// User time at home, also as a guest of the near host, and on other nodes.
+    cpu_home_us: u64,
+    cpu_away_us: u64,
+    #[serde(skip)]
     used: CpuUse,
     calls: Calls,
     /// Reason why the process does not leave home.
@@ -205,7 +208,7 @@ impl Statistics {
         Totals {
             processes: self.processes.len() as u64 + self.left_out,
             unfinished: running.count() as u64 + self.left_out,
-            cpu_home_us: sum(|process| process.used.all_home_us),
+            cpu_home_us: sum(|process| process.used.all_us),
             starts: sum(|process| process.starts),
             start_us: sum(|process| process.start_us),
             downtime_us: sum(|process| process.downtime_us - process.start_us),
@@ -270,10 +273,17 @@ impl Process {
                 self.calls.add(forwarded, native);
             }
             Fact::Used(sample) => {
-                let used = &mut self.used;
-                used.cpu_home_us = used.cpu_home_us.max(sample.cpu_home_us);
-                used.cpu_away_us = used.cpu_away_us.max(sample.cpu_away_us);
-                used.all_home_us = used.all_home_us.max(sample.all_home_us);
+                let new_us = sample.user_us.saturating_sub(self.used.user_us);
+                self.cpu_home_us = self.cpu_home_us.saturating_add(new_us);
+                self.used.user_us = self.used.user_us.max(sample.user_us);
+                self.used.all_us = self.used.all_us.max(sample.all_us);
+            }
+            Fact::Computed { node, used } => {
+                let sum_us = match node {
+                    HOME_NODE => &mut self.cpu_home_us,
+                    _ => &mut self.cpu_away_us,
+                };
+                *sum_us = sum_us.saturating_add(used.user_ns / 1000);
             }
             _ => {}
         }
@@ -399,12 +409,16 @@ mod tests {
         }
     }
 
-    fn used(cpu_home_us: u64, cpu_away_us: u64, all_home_us: u64) -> Fact<'static> {
-        Fact::Used(CpuUse {
-            cpu_home_us,
-            cpu_away_us,
-            all_home_us,
-        })
+    fn used(user_us: u64, all_us: u64) -> Fact<'static> {
+        Fact::Used(CpuUse { user_us, all_us })
+    }
+
+    fn computed(node: u32, user_us: u64) -> Fact<'static> {
+        let used = image::process_state::cpu_time::CpuTime {
+            user_ns: 1000 * user_us,
+            system_ns: 1_000_000,
+        };
+        Fact::Computed { node, used }
     }
 
     fn written(statistics: &Statistics) -> serde_json::Value {
@@ -424,7 +438,10 @@ mod tests {
             (500, 11, SETUID),
             (600, 10, called(2, &fast, &[(9, 2)])),
             (700, 10, called(2, &slow, &[(9, 1), (99_999, 1)])),
-            (900, 10, used(10, 640, 0)),
+            (800, 10, computed(2, 640)),
+            (810, 10, computed(HOME_NODE, 6)),
+            (900, 10, used(4, 0)),
+            (910, 10, used(4, 0)),
             (1000, 10, ended(256)),
         ]);
         let object = written(&statistics);
@@ -480,10 +497,10 @@ mod tests {
             (130, 10, Fact::Running),
             (500, 10, departs),
             (520, 10, Fact::Running),
-            (550, 10, used(0, 0, 7)),
+            (550, 10, used(0, 7)),
             (600, 11, born(Some(10), 3)),
             (700, 11, SETUID),
-            (800, 11, used(0, 0, 5)),
+            (800, 11, used(0, 5)),
         ]);
         let expected = Totals {
             processes: 2,

@@ -1,7 +1,8 @@
 //! What programs have used the last time. It is granted in one go while a program starts again.
 //!
 //! A program is known by its executable and its first two arguments. Paths below its working directory are kept
-//! relative, so they fit another copy of a project.
+//! relative, so they fit another copy of a project. With other arguments it gets the *start* of its executable: the first
+//! paths of some earlier run, which are mostly libraries.
 
 use std::collections::HashSet;
 use std::fs;
@@ -28,6 +29,8 @@ const BYTES_MAX: usize = 16 << 20;
 const PATHS_MIN: usize = 8;
 /// Paths that are granted under one lock, and in one frame of a file.
 const AT_ONCE: usize = 128;
+/// Paths of the start of an executable: enough for a hundred libraries. More would mostly be those of another script.
+const START_PATHS: usize = 2 * AT_ONCE;
 /// Time between two such parts. The lock is not fair: without it replies would wait for the whole history.
 const PAUSE: std::time::Duration = std::time::Duration::from_micros(50);
 
@@ -44,6 +47,8 @@ struct State {
 
 struct Program {
     key: [u8; 32],
+    /// The key of its executable's start.
+    start: [u8; 32],
     cwd: Vec<u8>,
     /// Hosts that have been granted its history.
     hosts: Vec<u64>,
@@ -52,22 +57,30 @@ struct Program {
     saved: usize,
 }
 
-/// Returns key and working directory of the program of process `pid`.
-fn identify(pid: i32) -> Option<([u8; 32], Vec<u8>)> {
+/// Returns the program of process `pid`, which has used nothing yet.
+fn identify(pid: i32) -> Option<Program> {
     let link = |name| {
         let target = fs::read_link(format!("/proc/{pid}/{name}")).ok()?;
         Some(target.into_os_string().into_vec())
     };
     let mut key = blake3::Hasher::new();
-    key.update(&link("exe")?);
+    let start = key.update(&link("exe")?).finalize().into();
     let arguments = sys::proc_text::bytes(format!("/proc/{pid}/cmdline")).ok()?;
     for argument in arguments.split_inclusive(|byte| *byte == 0).take(3) {
         key.update(argument);
     }
-    Some((key.finalize().into(), link("cwd")?))
+    Some(Program {
+        key: key.finalize().into(),
+        start,
+        cwd: link("cwd")?,
+        hosts: Vec::new(),
+        used: Vec::new(),
+        saved: 0,
+    })
 }
 
-fn encode(program: &Program) -> Vec<u8> {
+/// Encodes at most so many of the first paths that a program has used.
+fn encode(program: &Program, count: usize) -> Vec<u8> {
     let (mut bytes, mut seen) = (Vec::new(), HashSet::new());
     let relative = |want: &Want| {
         let below = want
@@ -83,7 +96,7 @@ fn encode(program: &Program) -> Vec<u8> {
         }
     };
     let distinct = program.used.iter().filter(|want| seen.insert(*want));
-    let all = Vec::from_iter(distinct.map(relative));
+    let all = Vec::from_iter(distinct.take(count).map(relative));
     for part in all.chunks(AT_ONCE) {
         // Paths can be encoded.
         let _ = batch::encode(&part, &mut bytes);
@@ -117,27 +130,29 @@ impl History {
         host: &Arc<Host>,
         pid: i32,
     ) -> Option<u32> {
-        let (key, cwd) = self.store.as_ref().and_then(|_| identify(pid))?;
+        let program = self.store.as_ref().and_then(|_| identify(pid))?;
+        let (key, start, cwd) = (program.key, program.start, program.cwd.clone());
         let mut state = lock(&self.state);
         let all = &mut state.programs;
+        let has_started =
+            |known: &Program| known.start == start && known.hosts.contains(&host.number);
+        let is_first = !all.iter().any(has_started);
         let number = all
             .iter()
             .position(|known| known.key == key && known.cwd == cwd)
             .unwrap_or(all.len());
         if number == all.len() && number < PROGRAMS_MAX {
-            all.push(Program {
-                key,
-                cwd: cwd.clone(),
-                hosts: Vec::new(),
-                used: Vec::new(),
-                saved: 0,
-            });
+            all.push(program);
         }
         let hosts = &mut all.get_mut(number)?.hosts;
         if !hosts.contains(&host.number) {
             hosts.push(host.number);
             drop(state);
-            let parts = self.load(&key).and_then(|bytes| batch::decode(&bytes).ok());
+            let of_start = || self.load(&start).filter(|_| is_first);
+            let parts = self
+                .load(&key)
+                .or_else(of_start)
+                .and_then(|bytes| batch::decode(&bytes).ok());
             replay(delegations, host, cwd, parts.unwrap_or_default());
         }
         Some(number as u32)
@@ -158,21 +173,29 @@ impl History {
 
     /// Saves what has been recorded.
     pub(crate) fn save(&self) {
-        let Some(store) = &self.store else { return };
+        let mut started = HashSet::new();
         for program in &mut lock(&self.state).programs {
             let count = program.used.len();
             if count < PATHS_MIN || std::mem::replace(&mut program.saved, count) == count {
                 continue;
             }
-            let (bytes, before) = (encode(program), self.load(&program.key));
-            if before.as_ref() != Some(&bytes) {
-                store.remove(&program.key);
-                store.put(&program.key, &bytes);
+            self.replace(&program.key, &encode(program, count));
+            if started.insert(program.start) {
+                self.replace(&program.start, &encode(program, START_PATHS));
             }
-            // Now and then: it reads the whole directory.
-            if before.is_none() && program.key[0] < 4 {
-                store.trim();
-            }
+        }
+    }
+
+    fn replace(&self, key: &[u8; 32], bytes: &[u8]) {
+        let Some(store) = &self.store else { return };
+        let before = self.load(key);
+        if before.as_deref() != Some(bytes) {
+            store.remove(key);
+            store.put(key, bytes);
+        }
+        // Now and then: it reads the whole directory.
+        if before.is_none() && key[0] < 4 {
+            store.trim();
         }
     }
 }

@@ -136,8 +136,7 @@ impl Tracer {
 
     /// Records the CPU time of process `pid`, if there is one that has not ended.
     fn note_cpu_time(&self, pid: i32) {
-        let (journal, accounts) = (&self.job.journal, &self.job.accounts);
-        journal.sample_cpu_time(pid, accounts.elsewhere(pid));
+        self.job.journal.sample_cpu_time(pid);
     }
 
     /// Has the statistics of the command written, which ends with `status`.

@@ -120,6 +120,12 @@ impl Kinds {
         }
     }
 
+    /// Whether a host has had a run of `program` in this job.
+    pub(super) fn has_run_on_host(&self, program: Program) -> bool {
+        let record = self.programs.get(&program).and_then(|kind| kind.record);
+        record.is_some_and(|record| record.measured_runs > 0)
+    }
+
     /// Returns the mean of the runs of `program` that have ended, also in earlier jobs.
     pub(super) fn typical(&self, program: Program) -> Option<Run> {
         Some(self.programs.get(&program)?.record?.typical)

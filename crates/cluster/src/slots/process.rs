@@ -11,7 +11,9 @@ use crate::explanation::Why;
 use crate::learned::{Run, Usage};
 use crate::load::NodeId;
 use crate::program::Program;
-use crate::tuning::{ESTIMATE_EVERY_SECONDS, IDLE_AFTER, LIFETIME, TRUSTED_SECONDS, USUAL};
+use crate::tuning::{
+    ESTIMATE_EVERY_SECONDS, IDLE_AFTER, LIFETIME, STARTED_SECONDS, TRUSTED_SECONDS, USUAL,
+};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum State {
@@ -260,7 +262,7 @@ impl Process {
         match route {
             // Programs read their inputs first, and the first on a host fills its caches: early samples overstate the traffic.
             Some(route) => {
-                let cold = route.cold_round_trips().unwrap_or(0.0);
+                let cold = route.cold_round_trips();
                 let is_usual = |run: &Run| {
                     self.usage.traffic.round_trips <= cold + USUAL * run.usage.traffic.round_trips
                 };
@@ -286,13 +288,18 @@ impl Process {
         }
     }
 
-    /// Returns its whole run. One that has come `home` would have gone on as it did on its host.
-    pub(super) fn run(&self, home: NodeId) -> Run {
+    /// Returns its whole run. One that has come `home` would have gone on as it did on its host, unless it has only just
+    /// started there as the `first` of its program: then it has filled the caches.
+    pub(super) fn run(&self, home: NodeId, first: bool) -> Run {
         let stay = self.last_stay.filter(|_| self.place() == home);
+        let whole = |stay: Usage| match first && stay.cpu < STARTED_SECONDS {
+            true => stay.traffic.zip(self.usage.traffic, f64::max),
+            false => stay.rate().times(self.work),
+        };
         Run {
             usage: Usage {
                 cpu: self.work,
-                traffic: stay.map_or(self.usage.traffic, |stay| stay.rate().times(self.work)),
+                traffic: stay.map_or(self.usage.traffic, whole),
                 ..self.usage
             },
             is_measured: self.place() != home || stay.is_some(),

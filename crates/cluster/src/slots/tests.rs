@@ -572,3 +572,41 @@ fn a_worker_that_mostly_waits_for_home_takes_the_core_of_one_that_sleeps_there()
     job.0.sampled(2, computed(1.0), || false, NOW + IDLE_AFTER);
     assert_eq!(job.moves_at(NOW + IDLE_AFTER), [(3, HOME)]);
 }
+
+const FAR: Link = Link::new(10.0, 200.0);
+
+fn calling(cpu: f64, round_trips: f64) -> Usage {
+    Usage {
+        traffic: Traffic::of_round_trips(round_trips),
+        ..computed(cpu)
+    }
+}
+
+/// Returns whether the next run of a program leaves a busy home, after its runs of a second have come home from these `stays`.
+fn leaves_after(stays: &[Usage]) -> bool {
+    let mut job = Job::new(&offers(2, FAR), false);
+    for stay in stays {
+        job.spawn([999], "ocr").steps();
+        job.0.left_host(999, *stay);
+        job.0.settle(999, HOME, NOW);
+        job.compute(999, 1.0).0.ended(999);
+    }
+    job.spawn([2], "other").steps();
+    job.compute(2, 0.5).steps();
+    job.spawn([3], "ocr").steps();
+    job.0.node(3) != Some(HOME)
+}
+
+#[test]
+fn a_program_takes_a_free_core_although_it_waits_there_as_long_as_it_computes() {
+    assert!(leaves_after(&[calling(0.5, 45.0)]));
+    assert!(!leaves_after(&[calling(0.5, 150.0)]));
+}
+
+#[test]
+fn a_program_that_has_only_filled_the_caches_gets_a_second_trial_but_no_third() {
+    let start = calling(0.05, 80.0);
+    assert!(leaves_after(&[start]));
+    assert!(!leaves_after(&[start, start]));
+    assert!(leaves_after(&[calling(0.5, 500.0), calling(0.5, 5.0)]));
+}

@@ -92,7 +92,7 @@ fn cut_template(
     let (pid, host) = (deputy.pid, &deputy.host);
     let template = match contents {
         Some(_) => job.templates.current(pid, host)?,
-        None => templates::provide(job, pid, host)?,
+        None => templates::for_stopped(job, pid, host)?,
     };
     let equal = match contents {
         Some(contents) => template.index.equal_in(&image.pages, contents),

@@ -25,6 +25,8 @@ use crate::process::parts::{AtHome, Fate, Part};
 
 /// Time for which a host keeps the current template if no guest uses it: the next pool may follow.
 const UNUSED_MAX: Duration = Duration::from_secs(10);
+/// Age up to which a template serves a stopped process as it is. Renewing it would take longer than it saves.
+const FRESH_FOR: Duration = Duration::from_secs(3);
 /// Longest time until a host opens the lane for a template.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which both are checked.
@@ -34,6 +36,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Template {
     pub(crate) number: u64,
     pub(crate) index: Index,
+    sent: Instant,
     /// Whether a body could not be made of it.
     has_failed: AtomicBool,
     /// Its end wakes the thread that keeps the template's lane open.
@@ -131,6 +134,7 @@ impl Templates {
         let template = Arc::new(Template {
             number,
             index,
+            sent: Instant::now(),
             has_failed: false.into(),
             _kept: kept,
         });
@@ -152,7 +156,7 @@ impl Templates {
 
 /// Returns the template on host `to` for process `pid` of this machine, which is sent first if that is worth it.
 /// Waits for the host: do not call this on the tracer's thread.
-pub(crate) fn provide(job: &Job, pid: i32, to: &Host) -> Option<Arc<Template>> {
+fn provide(job: &Job, pid: i32, to: &Host) -> Option<Arc<Template>> {
     let (templates, family) = (&job.templates, Family::of(pid)?);
     let on_host = templates.on_host(family, to);
     let _sending = lock(&on_host.sending);
@@ -183,6 +187,13 @@ pub(crate) fn provide(job: &Job, pid: i32, to: &Host) -> Option<Arc<Template>> {
             Err(_) => {}
         }
     }
+}
+
+/// As [`provide`], for a process that has stopped.
+pub(crate) fn for_stopped(job: &Job, pid: i32, to: &Host) -> Option<Arc<Template>> {
+    let is_ahead = |template: &Arc<Template>| !to.is_near() && template.sent.elapsed() < FRESH_FOR;
+    let ahead = job.templates.current(pid, to).filter(is_ahead);
+    ahead.or_else(|| provide(job, pid, to))
 }
 
 /// As [`provide`], for a process of the job that still runs.
