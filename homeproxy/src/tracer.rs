@@ -93,6 +93,7 @@ struct Tracer {
     readings: HashMap<i32, program_files::Reading>,
     /// Interrupted calls that threads make again with a shorter timeout.
     shortenings: Shortenings,
+    plain_loops: optional_rings::PlainLoops,
     /// Why no process may leave home now.
     curfew: Option<Reason>,
     /// The signal that no process receives from outside the job.
@@ -140,6 +141,7 @@ impl Tracer {
             early: HashMap::new(),
             readings: HashMap::new(),
             shortenings: Shortenings::new(|_| true),
+            plain_loops: Default::default(),
             curfew: None,
             reserved_signal: None,
         };

@@ -111,7 +111,7 @@ fn for_distance(figures: &Figures, ms: u32) -> Option<String> {
         (
             cost_us(&[LOOKUPS, CHANGES]),
             format!("each lookup of {files} that the host has not cached"),
-            "run it again if they do not change; otherwise use fewer files",
+            "run it again, unless the job itself makes those files",
         ),
         (
             data_us.saturating_sub(streams_us),

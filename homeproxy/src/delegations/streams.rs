@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::OpenOptionsExt;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::poll::{PollFd, PollFlags, poll};
@@ -18,6 +18,8 @@ use crate::process::deputy::Deputy;
 const STREAM_CREDIT_MAX: usize = 16 << 10;
 /// Most credit for writes in the log, and the size up to which a full pipe grows. The kernel sets root no limit.
 pub(super) const PIPE_BYTES_MAX: i32 = 1 << 20;
+/// Time that a reader needs to wake up and empty a pipe.
+const READER_PAUSE: Duration = Duration::from_millis(1);
 /// Time between two attempts to write to a full pipe.
 const RETRY_MILLISECONDS: u8 = 100;
 
@@ -42,7 +44,7 @@ pub(super) fn grant(
         && reopen(theirs).is_ok()
         && asked.writers.is_some_and(is_only_writer)
     {
-        let credit = credit(sys::room::in_free_pages(theirs), PIPE_BYTES_MAX as usize)?;
+        let credit = credit(room_after_reader(theirs), PIPE_BYTES_MAX as usize)?;
         let host = &deputy.host;
         let readiness = Readiness::of_broken_pipe(theirs)?;
         let id = job.delegations.grant(host, |server| {
@@ -61,6 +63,19 @@ pub(super) fn grant(
         kind: Opened::Stream,
         ..file
     })
+}
+
+/// Returns the room of a pipe. The log has just filled it, so its reader gets a moment: little credit would cost another round trip.
+fn room_after_reader(pipe: &File) -> io::Result<usize> {
+    let (room, size) = (
+        sys::room::in_free_pages(pipe)?,
+        fcntl(pipe, FcntlArg::F_GETPIPE_SZ)?,
+    );
+    if 4 * room >= 3 * size as usize {
+        return Ok(room);
+    }
+    std::thread::sleep(READER_PAUSE);
+    sys::room::in_free_pages(pipe)
 }
 
 /// Whether `file` is the end of a pipe without a name by which that is written.
@@ -84,7 +99,7 @@ fn reopen(pipe: &File) -> io::Result<File> {
 /// Makes a write from a host's log. Without a reader the data are lost, as they are natively when it ends before it has read them.
 pub(super) fn write(theirs: &File, mut data: &[u8]) -> io::Result<()> {
     /// Longest wait for room that others have taken.
-    const ROOM_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
+    const ROOM_TIMEOUT: Duration = Duration::from_secs(15);
     let since = Instant::now();
     let written = reopen(theirs).and_then(|mut pipe| {
         while !data.is_empty() {

@@ -26,6 +26,9 @@ const STREAM_COST_MIN: u64 = 4;
 const STREAM_MISSES_MIN: u32 = 8;
 /// Those after which home is to search for other writers of a pipe.
 const SEARCH_MISSES_MIN: u32 = 32;
+/// The same for writes of a full buffer of stdio or more, which many others tend to follow.
+const BULK_MISSES_MIN: u32 = 4;
+const BULK_BYTES_MIN: u64 = 4096;
 /// Lifetime of a [`Stream`], besides the RTT: a tick of the scheduler, which a writer may lose natively.
 const STREAM_TERM: Duration = Duration::from_millis(4);
 
@@ -213,8 +216,12 @@ impl FdTable {
             file.streams = caller.isolation.if_alone().is_some()
                 && bytes <= STREAM_WRITE_MAX
                 && misses >= STREAM_MISSES_MIN;
-            let is_search_due =
-                is_private && misses >= SEARCH_MISSES_MIN && misses.is_power_of_two();
+            let misses_min = if bytes >= BULK_BYTES_MIN {
+                BULK_MISSES_MIN
+            } else {
+                SEARCH_MISSES_MIN
+            };
+            let is_search_due = is_private && misses >= misses_min && misses.is_power_of_two();
             file.writers = match is_only_writer {
                 true => Some(Writers::OnlyThis),
                 false => is_search_due.then_some(Writers::Unknown),
