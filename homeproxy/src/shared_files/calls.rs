@@ -35,7 +35,7 @@ impl SharedFiles {
             | libc::SYS_rename
             | libc::SYS_renameat
             | libc::SYS_renameat2 => self.recheck_reach(),
-            _ if passes_descriptors(call) => self.end_passing_on(pid, call.args[0] as i32),
+            _ if passes_descriptors(call) => self.end_passing_on(pid),
             _ => {}
         }
         for index in data_descriptors(call.nr) {

@@ -21,7 +21,6 @@ use super::rollback::Rollback;
 use super::{BYTES_MAX, Wanted};
 use crate::files::writers::Identity;
 use crate::hosts::host::Host;
-use crate::process::kin::expects_descriptors;
 
 /// Facts about a file or a segment that do not change while it is shared.
 pub(crate) struct Origin {
@@ -133,14 +132,6 @@ pub(crate) struct Seen {
     pub(crate) watch: Option<WatchDescriptor>,
     /// A guest has opened it a moment ago. Mostly it closes it at once, and home has the lease again.
     pub(crate) is_admitted: bool,
-    is_passed_on: bool,
-}
-
-impl Seen {
-    /// Whether process `pid` may write it through a mapping, also by a descriptor that still waits in one of its sockets.
-    pub(crate) fn may_be_written_by(&self, pid: i32) -> bool {
-        self.identity.is_written_by(pid) || self.is_passed_on && expects_descriptors(pid)
-    }
 }
 
 impl State {
@@ -203,7 +194,6 @@ impl State {
                 host: object.host().cloned(),
                 watch: object.origin.watch.as_ref().map(|watch| watch.number),
                 is_admitted: object.admitted.is_some_and(|at| at.elapsed() < CHECKS[1]),
-                is_passed_on: object.is_passed_on,
             };
             (*number, seen)
         };

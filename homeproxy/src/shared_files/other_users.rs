@@ -2,7 +2,6 @@
 //! descriptor of it. If they may write it through a mapping, all guests that have it mapped migrate
 //! home.
 
-use std::cell::LazyCell;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -17,7 +16,6 @@ use sys::thread::{RankedGuard, SMALL_STACK_BYTES, lock};
 
 use super::SharedFiles;
 use super::object::{Object, Reach, Seen, State};
-use crate::files::unix_sockets;
 use crate::hosts::host::Host;
 use crate::inbox::Order;
 
@@ -159,18 +157,11 @@ impl SharedFiles {
         self.bring_up_to_date(passed);
     }
 
-    /// Process `pid`, a guest, has sent descriptors by `socket`. Guests of the same host may have them: all their calls are seen.
-    pub(crate) fn end_passing_on(&self, pid: i32, socket: i32) {
+    /// Process `pid`, a guest, has sent descriptors.
+    pub(crate) fn end_passing_on(&self, pid: i32) {
         let mapped = lock(&self.state).mapped();
-        let receivers = LazyCell::new(|| unix_sockets::receivers(pid, socket));
-        for (number, object) in mapped.into_iter().filter(|(_, o)| o.may_be_written_by(pid)) {
-            let is_guest = |pid| object.host.is_some() && self.is_guest(object.host.as_ref(), pid);
-            let stays_there = match receivers.as_deref() {
-                Some([]) => object.identity.writer(is_guest).is_none(),
-                Some(receivers) => receivers.iter().copied().all(is_guest),
-                None => false,
-            };
-            if !stays_there {
+        for (number, object) in mapped {
+            if object.identity.is_written_by(pid) {
                 self.recall_for_other_user(number, &Reason::PassedOn(pid, object.path));
             }
         }
@@ -296,7 +287,7 @@ impl SharedFiles {
         let mapped = lock(&self.state).mapped();
         for (number, object) in mapped {
             // No descriptor stands for a segment.
-            if segment_of(number).is_none() && object.may_be_written_by(pid) {
+            if segment_of(number).is_none() && object.identity.is_written_by(pid) {
                 self.recall_for_other_user(number, &Reason::OpenAtHome(pid, object.path.clone()));
             }
         }
