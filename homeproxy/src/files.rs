@@ -12,6 +12,5 @@ pub(crate) mod message_count;
 pub(crate) mod parts;
 pub(crate) mod pipes;
 pub(crate) mod transfer;
-pub(crate) mod unix_sockets;
 pub(crate) mod watchers;
 pub(crate) mod writers;

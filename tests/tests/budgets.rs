@@ -233,3 +233,15 @@ fn what_one_host_has_missed_is_offered_to_the_next() {
     let cost = cost(&cluster, job);
     assert!((300..520).contains(&cost.round_trips), "{cost:?}");
 }
+
+#[test]
+fn a_program_with_new_arguments_gets_the_start_of_an_earlier_run() {
+    let cluster = Cluster::of(2, "");
+    in_work(
+        &cluster,
+        "for n in $(seq 60); do mkdir d$n; echo $n > d$n/f; done; touch first second; sleep 1.1",
+    );
+    let [cold, warm] = ["first", "second"]
+        .map(|name| cost(&cluster, &format!("--on n2 --lock cat {name} d*/f > out")).round_trips);
+    assert!(warm + 40 < cold, "{warm} after {cold}");
+}

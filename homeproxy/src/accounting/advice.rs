@@ -70,6 +70,13 @@ pub(crate) fn advice(figures: &Figures) -> Option<String> {
         None | Some(Cause::FirstRun | Cause::HomeIsBusy) if waits_for_calls(figures) => {
             figures.distance.as_ref().or(cause)
         }
+        // More processes would not help one that mostly waits.
+        Some(Cause::FewProcesses)
+            if waits_for_calls(figures)
+                && figures.waited().distance_us > figures.elapsed_us / 2 =>
+        {
+            figures.distance.as_ref().or(cause)
+        }
         cause => cause,
     };
     let for_cause = |cause: &Cause| match cause {
@@ -124,7 +131,14 @@ fn for_distance(figures: &Figures, ms: u32) -> Option<String> {
             "let each program do more, as with `xargs -n`",
         ),
     ];
-    let (us, habit, remedy) = habits.into_iter().max_by_key(|(us, ..)| *us)?;
+    let is_polled = |(it, _): &&(Target, u64)| matches!(it, Target::Directory(path) if path.starts_with("/sys/fs/cgroup"));
+    let polling = (
+        directory.filter(is_polled).map_or(0, |(_, us)| *us),
+        "each look at the limits of its cgroup".to_owned(),
+        "a JVM stops that with `-XX:-UseContainerSupport`",
+    );
+    let all = habits.into_iter().chain([polling]);
+    let (us, habit, remedy) = all.max_by_key(|(us, ..)| *us)?;
     let all_us = calls().fold(0, |sum, (_, cost)| cost.distance_us.saturating_add(sum));
     (us > all_us / 3 && us > notable_us(figures) / 4)
         .then(|| format!("{habit} costs a round trip of {ms} ms: {remedy}"))
@@ -244,10 +258,16 @@ mod tests {
             ("write", data(), "each read or write of files in /data"),
             ("write", Target::Pipe, "each message through a pipe"),
             ("epoll_pwait", data(), "each message through a pipe"),
+            (
+                "openat",
+                Target::Directory("/sys/fs/cgroup/a".into()),
+                "each look at the limits",
+            ),
             ("execve", data(), "each start of a program"),
         ];
         for (call, target, expected) in cases {
             let advice = with(call, 20, |f| {
+                f.idle_cause = Some(Cause::FewProcesses);
                 (f.distance, f.targets) = (Some(Cause::Distance(10)), vec![(target, 20 * SECOND)])
             });
             assert!(advice.starts_with(expected), "{advice}");
