@@ -51,7 +51,7 @@ fn the_report_names_calls_directories_and_bytes() {
     assert!(
         said.lines()
             .next()
-            .is_some_and(|first| first.contains("(estimate)")),
+            .is_some_and(|first| first.contains("would keep home busy for")),
         "{said}"
     );
     let calls = line(&output, "by call");
