@@ -156,9 +156,11 @@ mod tests {
         };
         let differs = |row: &&Row| match row.route {
             Route::Special | Route::Both => of(row.nr).is_none() && !is_traced(row),
-            Route::Home => of(row.nr).is_some(),
-            // Some are notified, or stay, under a condition.
-            Route::Here | Route::GoHome => false,
+            // libuv's call fails on the host.
+            Route::GoHome if row.name == "io_uring_setup" => of(row.nr).is_none(),
+            Route::Home | Route::GoHome => of(row.nr).is_some(),
+            // Some are notified under a condition.
+            Route::Here => false,
         };
         let names = Vec::from_iter(X86_64.iter().filter(differs).map(|row| row.name));
         assert_eq!(names, [""; 0]);
