@@ -130,9 +130,7 @@ impl Files {
     /// about files.
     pub(crate) fn inform(&self, thread: &Thread, call: Option<&Call>) {
         let caller = self.caller(thread);
-        if self.delegations.with(|client| client.inform(&caller, call)) {
-            news::add();
-        }
+        self.delegations.with(|client| client.inform(&caller, call));
     }
 
     /// Defers telling home that `thread` takes the name at address `at`. That of the leader names the process, even as a zombie.

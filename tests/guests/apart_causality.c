@@ -10,6 +10,7 @@
  */
 #include "apart.h"
 #include <sys/prctl.h>
+#include <sys/resource.h>
 #include <sys/shm.h>
 
 enum { PROCESSES = 4, ACTORS = 5, THREADED = 1 };
@@ -294,12 +295,25 @@ static long burst_length(struct actor *a)
     return (bytes ? read(BURST_FD, a->piece, bytes) : 0) - BURST;
 }
 
+static void set_limits(struct actor *a, long value)
+{
+    for (int i = 0; i < PROCESSES; i++)
+        ZERO(prlimit(pids[i], RLIMIT_LOCKS, &(struct rlimit){ value, RLIM_INFINITY }, NULL));
+}
+static long limit(struct actor *a)
+{
+    struct rlimit found;
+    ZERO(getrlimit(RLIMIT_LOCKS, &found));
+    return found.rlim_cur;
+}
+static void sample_limit(struct actor *a) { limit(a); }
+
 static const struct subject {
     const char *name;
     long modulus;
     void (*change)(struct actor *, long);
     long (*look)(struct actor *);
-    /* Opens the descriptor that the look uses. */
+    /* Opens the descriptor that the look uses, or has the host get its answer. */
     void (*hold)(struct actor *);
 } subjects[] = {
     { "size", 4000, resize, size, NULL },
@@ -319,6 +333,7 @@ static const struct subject {
     { "offset", PIECE, advance, offset, NULL },
     { "record lock", 1, lock_and_close, is_locked, NULL },
     { "bytes in a pipe", 20, write_burst, burst_length, NULL },
+    { "limit", 1000000, set_limits, limit, sample_limit },
     /* Last, and only by a child: it leaves its process with fewer early answers. */
     { "content written through a mapping", LONG_MAX, overwrite_mapped, content, NULL },
 };

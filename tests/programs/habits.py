@@ -198,6 +198,18 @@ def own_resources():
         assert lines[1].startswith(b"MemFree:") and all(len(line.split()) in (2, 3) for line in lines) and os.read(fd, 1) == b""
 
 
+def resources_beside_a_mapping():
+    """The JVM keeps its counters in a file that it has mapped shared."""
+    with open("counters", "w+b") as file:
+        file.truncate(4096)
+        counters = mmap.mmap(file.fileno(), 0)
+    for count in range(TIMES // 4):
+        counters[0] = count
+        with open("/proc/self/cgroup", "rb") as file:
+            assert file.read().endswith(b"\n")
+        assert resource.getrlimit(resource.RLIMIT_NOFILE) and os.sysconf("SC_AVPHYS_PAGES") > 0
+
+
 def stream():
     """As an aligner does with its output: 4 MB for a reader at home."""
     pieces = [bytes([count % 251]) * 4096 for count in range(1000)]

@@ -42,7 +42,7 @@ fn cost(cluster: &Cluster, job: &str) -> Cost {
 }
 
 /// Each habit, with the most round trips that it may take.
-const HABITS: [(&str, u64); 19] = [
+const HABITS: [(&str, u64); 20] = [
     ("capture", 260),
     ("capture_after_fork", 500),
     ("discarded", 30),
@@ -60,6 +60,7 @@ const HABITS: [(&str, u64); 19] = [
     ("own_mappings", 80),
     ("own_times", 70),
     ("own_resources", 190),
+    ("resources_beside_a_mapping", 110),
     ("stream", 260),
     ("standard_streams", 80),
 ];

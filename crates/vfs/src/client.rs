@@ -22,6 +22,7 @@ mod written;
 
 use std::collections::hash_map::Entry;
 use std::ops::Range;
+use std::time::Duration;
 
 use foldhash::{HashMap, HashSet};
 
@@ -136,6 +137,9 @@ struct Shared {
     observations: observations::Numbers,
     /// Tables that have changed since the last tick.
     dirty: HashSet<TableId>,
+    /// Number of replies to all tables, and when the last one has [informed](validity) its process.
+    replies: u64,
+    informed_at: Duration,
 }
 
 impl Shared {
@@ -228,7 +232,8 @@ impl Client {
             ..*caller
         };
         let shared = &mut self.shared;
-        table.note_signals(caller);
+        table.note_signals(shared, caller);
+        table.note_replies(shared);
         if table.is_stale(shared, caller, call) {
             table.stamp(shared, caller);
             return Err(Ask::default());

@@ -318,6 +318,8 @@ pub struct Granted {
     pub sample: Vec<Probed>,
     /// As asked, in that order.
     pub attrs: Vec<Attrs>,
+    /// When home has begun and ended to make this, by a counter that all of its threads advance.
+    pub made: Option<(u64, u64)>,
 }
 
 /// A call whose answer is part of a sample.

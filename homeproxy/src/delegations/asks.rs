@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use nix::fcntl::{FcntlArg, fcntl};
 use sys::limits::{self, RLIMIT_FSIZE, UNLIMITED};
@@ -71,6 +71,7 @@ pub(crate) fn grant(
     }
     let attrs =
         |fd: Option<i32>| attrs_at(&CString::new(format!("/proc/{}/fd/{}", thread.tid, fd?)).ok()?);
+    let begun = next_moment();
     Granted {
         view: ask.view.then(|| view::of(job, thread)),
         descriptors: ask.descriptors.then(|| view::descriptors(thread)).flatten(),
@@ -82,7 +83,13 @@ pub(crate) fn grant(
             _ => Vec::new(),
         },
         seen: deputy.host.outbox.last(),
+        made: Some((begun, next_moment())),
     }
+}
+
+fn next_moment() -> u64 {
+    static COUNT: AtomicU64 = AtomicU64::new(1);
+    COUNT.fetch_add(1, SeqCst)
 }
 
 fn idle(job: &Job, deputy: &Deputy, fd: i32) -> Option<OpenFile> {

@@ -1,5 +1,5 @@
-//! Counts what the guests of this host learn from elsewhere. One that shares memory may learn any of it without a call, and must
-//! then not use what is cached of a network file system.
+//! Counts what reaches the guests of this host unasked. One that shares memory may learn any of it without a call, and must
+//! then use neither a sample of home's state nor what is cached of a network file system.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
@@ -7,7 +7,7 @@ use vfs::client::NewsCount;
 
 static COUNT: AtomicU64 = AtomicU64::new(0);
 
-/// Counts a result, a signal, a new guest, or home's writes into shared memory.
+/// Counts a signal, a new guest, or home's writes into shared memory.
 pub(crate) fn add() {
     COUNT.fetch_add(1, SeqCst);
 }

@@ -152,15 +152,16 @@ impl CallLane {
 
     /// Waits for the next frame that is an answer, and for all that home has put before it.
     fn receive(&mut self) -> Result<Frame<'_>, LaneError> {
+        let mut made = None;
         loop {
             let frame = self.receiver.recv()?;
             match frame.kind {
                 Kind::Objects | Kind::After => self.fences.wait(&frame)?,
-                Kind::Granted => self.granted = Some(control::decode(frame.payload)?),
+                Kind::Granted => made = self.granted.insert(control::decode(frame.payload)?).made,
                 _ => break,
             }
         }
-        self.fences.answered();
+        self.fences.answered(made);
         self.stopwatch.answered();
         self.receiver.last().ok_or(LaneError::Closed)
     }

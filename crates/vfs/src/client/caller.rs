@@ -23,7 +23,7 @@ pub struct Caller {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SignalCount(pub u64);
 
-/// How many results, signals and writes of home have reached any guest of the host.
+/// How many signals, new guests and writes of home into shared memory have reached the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NewsCount(pub u64);
 
@@ -58,7 +58,7 @@ impl Isolation {
         }
     }
 
-    /// The signals of a process whose memory no other process uses. A sample of home's state serves it until the next signal.
+    /// The signals of a process whose memory no other process uses.
     pub fn if_private(self) -> Option<SignalCount> {
         match self {
             Isolation::Alone(signals) | Isolation::Threads(signals) => Some(signals),

@@ -136,7 +136,7 @@ pub(super) struct FdTable {
     pub(super) hears_guests: bool,
     /// Home has closed a file that it has written, without an error.
     pub(super) has_closed_output: bool,
-    /// Number of replies to its threads.
+    /// Number of the replies that it can know of.
     pub(super) replies: u64,
     /// Calls for the deputy that are not logged yet.
     pub(super) pending: Vec<DeputyCall>,

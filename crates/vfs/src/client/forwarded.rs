@@ -6,6 +6,7 @@
 use syscalls::effects::Effect;
 
 use super::fd_table::{FdTable, OpenFile};
+use super::sample::Meanwhile;
 use super::writes::{Credit, Stream};
 use super::written::{Exclusive, Refresh};
 use super::{Caller, Client, Shared, TableId};
@@ -40,8 +41,7 @@ pub(super) struct InFlight {
     /// What it is, if its result says something about descriptors.
     call: Option<Call>,
     refreshed: Vec<Refresh>,
-    /// [`FdTable::replies`] before it.
-    replies: u64,
+    pub(super) meanwhile: Meanwhile,
     /// The ends of the pipe that it has made.
     pipe: Option<[i32; 2]>,
     pub(super) overlaps: Overlaps,
@@ -304,7 +304,8 @@ impl Client {
             return Ticket(0);
         };
         table.note_isolation(caller);
-        ask.sample |= table.sample_renewals > 0 && caller.isolation.if_private().is_some();
+        table.note_replies(shared);
+        ask.sample |= table.sample_renewals > 0 && table.moment(caller).is_some();
         if ask.updates || caller.isolation.if_private().is_none() {
             shared.log.know_all(table.pid);
         }
@@ -353,7 +354,7 @@ impl Client {
                 .filter(|call| matches!(call, Call::Descriptor(..) | Call::Watch { .. }))
                 .cloned(),
             refreshed: table.begin_refresh(ask),
-            replies: table.replies,
+            meanwhile: Meanwhile::after(table.replies),
             pipe: None,
             overlaps,
         });
@@ -385,6 +386,7 @@ impl Client {
             && let Some(at) = table.in_flight.iter().position(|of| of.ticket == ticket.0)
         {
             let call = table.in_flight.swap_remove(at);
+            table.note_replies(shared);
             table.follow(shared, &call, result);
             // A read or a write that is not answered here has been at home.
             let is_caught_up = call.effect == Effect::Transfers && result >= Some(0);
@@ -396,7 +398,9 @@ impl Client {
                 if granted.view.is_some() && !call.overlaps.view {
                     table.view = granted.view;
                 }
-                if table.replies <= call.replies + 1 && !call.overlaps.descriptors {
+                if call.meanwhile.are_older(granted.made, table.replies)
+                    && !call.overlaps.descriptors
+                {
                     table.set_sample(caller, granted.sample);
                 } else if let Some(file) = &mut granted.file {
                     // Another reply may have told of a later state.

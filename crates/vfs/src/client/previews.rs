@@ -8,25 +8,23 @@ use crate::messages::Preview;
 
 pub(super) struct Previewed {
     content: Preview,
-    /// When it has arrived, unless the process shares memory; and [`FdTable::replies`] then.
+    /// When it has arrived.
     taken: Option<Moment>,
-    replies: u64,
-}
-
-impl Previewed {
-    /// Whether its process, which has had so many `replies`, cannot know of a later state.
-    fn is_fresh(&self, caller: &Caller, replies: u64) -> bool {
-        self.replies == replies && self.taken.is_some_and(|taken| taken.is_recent(caller))
-    }
 }
 
 impl FdTable {
     pub(super) fn previewed(&self, caller: &Caller, content: Preview) -> Previewed {
         Previewed {
             content,
-            taken: Moment::of(caller),
-            replies: self.replies,
+            taken: self.moment(caller),
         }
+    }
+
+    /// Whether `fd` has a preview, and the process cannot know of a later state.
+    fn is_preview_fresh(&mut self, caller: &Caller, fd: i32) -> bool {
+        let now = self.moment(caller);
+        let taken = self.file(fd).and_then(|file| file.preview.as_ref()?.taken);
+        taken.is_some_and(|taken| taken.is_recent(now, caller.rtt))
     }
 
     /// Answers fstat(2) or getdents64(2) as home would have a moment ago.
@@ -36,9 +34,9 @@ impl FdTable {
         fd: i32,
         command: Command,
     ) -> Option<Answer> {
-        let (replies, (file, _)) = (self.replies, self.use_file(fd)?);
-        let is_fresh = |of: &&Previewed| of.is_fresh(caller, replies);
-        let Preview::Directory(attrs, listing) = &file.preview.as_ref().filter(is_fresh)?.content
+        let (is_fresh, (file, _)) = (self.is_preview_fresh(caller, fd), self.use_file(fd)?);
+        let Preview::Directory(attrs, listing) =
+            &file.preview.as_ref().filter(|_| is_fresh)?.content
         else {
             return None;
         };
@@ -65,11 +63,8 @@ impl FdTable {
         fd: i32,
         command: Command,
     ) -> Option<Answer> {
-        let (replies, (file, _)) = (self.replies, self.use_file(fd)?);
-        let fresh = file
-            .preview
-            .as_ref()
-            .filter(|of| of.is_fresh(caller, replies));
+        let (is_fresh, (file, _)) = (self.is_preview_fresh(caller, fd), self.use_file(fd)?);
+        let fresh = file.preview.as_ref().filter(|_| is_fresh);
         let Preview::Unread(attrs, text) = &fresh?.content else {
             return None;
         };
@@ -86,11 +81,9 @@ impl FdTable {
 
     /// Answers a read that begins or continues a text. The read that finds its end is the last one.
     pub(super) fn preview_text(&mut self, caller: &Caller, fd: i32, bytes: u64) -> Option<Answer> {
-        let (replies, (file, _)) = (self.replies, self.use_file(fd)?);
+        let (is_fresh, (file, _)) = (self.is_preview_fresh(caller, fd), self.use_file(fd)?);
         let (preview, from) = (file.preview.as_mut()?, file.offset?);
-        if preview.is_fresh(caller, replies)
-            && let Preview::Unread(_, text) = &mut preview.content
-        {
+        if is_fresh && let Preview::Unread(_, text) = &mut preview.content {
             preview.content = Preview::Text(text.take()?);
         }
         let Preview::Text(text) = &preview.content else {

@@ -6,14 +6,17 @@
 use std::time::Duration;
 
 use super::fd_table::FdTable;
-use super::{Caller, Client, Shared};
+use super::{Caller, Client, Isolation, Shared};
 use crate::call::{Call, Command};
 use crate::messages::{DelegationId, Op};
 use crate::path::{self, Unresolved};
 
 impl FdTable {
-    /// Counts a signal as information, and so a process's first call.
-    pub(super) fn note_signals(&mut self, caller: &Caller) {
+    /// Counts a signal as information, and so a process's first call. With shared memory, so does what has informed any guest.
+    pub(super) fn note_signals(&mut self, shared: &Shared, caller: &Caller) {
+        if let Isolation::SharedHere(_) = caller.isolation {
+            self.informed_at = self.informed_at.max(shared.informed_at);
+        }
         let heard = caller.isolation.heard();
         if std::mem::replace(&mut self.heard, heard) != heard || heard.is_none() {
             self.informed_at = self.informed_at.max(caller.now);
@@ -88,18 +91,15 @@ impl FdTable {
 
 impl Client {
     /// Records that a process has got a result from elsewhere than this client, for `call` if that is about files.
-    /// Returns whether that may have told it anything.
-    pub fn inform(&mut self, caller: &Caller, call: Option<&Call>) -> bool {
-        let call = call.filter(|_| self.shared.dentries.shortest_term.is_some());
-        let Some(table) = self.tables.get_mut(&caller.table) else {
-            return true;
-        };
-        let is_news = call
-            .and_then(|call| table.knows(&self.shared, caller, call))
-            .is_none();
-        if is_news {
+    pub fn inform(&mut self, caller: &Caller, call: Option<&Call>) {
+        let (table, shared) = (self.tables.get_mut(&caller.table), &mut self.shared);
+        let call = call.filter(|_| shared.dentries.shortest_term.is_some());
+        if let Some(table) = table {
+            if call.is_some_and(|call| table.knows(shared, caller, call).is_some()) {
+                return;
+            }
             table.informed_at = table.informed_at.max(caller.now);
         }
-        is_news
+        shared.informed_at = shared.informed_at.max(caller.now);
     }
 }

@@ -48,7 +48,7 @@ pub(crate) fn run(seed: u64, steps: u32, is_told: bool) -> Result<usize, String>
             4 => {
                 host.known = ends.len();
                 match (is_told, random.random()) {
-                    (true, true) => _ = host.client.inform(&host.caller, None),
+                    (true, true) => host.client.inform(&host.caller, None),
                     (true, false) => {
                         host.caller.isolation = Isolation::SharedHere(NewsCount(step.into()))
                     }
