@@ -104,6 +104,9 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
     if let Some(round_trip) = host.tunnel.get() {
         sender.mind_tunnel(*round_trip);
     }
+    if host.is_near() {
+        sender.never_pack();
+    }
     if let Some(traffic) = job.journal.traffic_of(host.node) {
         sender.count_in(traffic);
     }

@@ -21,6 +21,9 @@ const INTERVAL: Duration = Duration::from_millis(200);
 /// Recalls after which the user is told of a guest that cannot follow its shared memory home. It continues until
 /// it touches that memory, and is recalled again at each sample.
 const REFUSALS_TOLD: u32 = 100;
+/// Time for which guests stay on the near host after the last one has left the others. When a pool has ended, its parent as a rule
+/// ends too, or begins the next one.
+const LINGER: Duration = Duration::from_secs(1);
 /// Memory for whose sake guests stay on the near host, although their calls are slower there.
 const SAVED_BYTES_MIN: u64 = 64 << 20;
 
@@ -33,6 +36,8 @@ pub(crate) struct Trials {
     refusals: HashMap<i32, u32>,
     /// When they were last sampled; `None`: there are none.
     sampled: Option<Instant>,
+    /// Since when nothing has needed the near host.
+    idle_since: Option<Instant>,
 }
 
 impl Trials {
@@ -43,6 +48,7 @@ impl Trials {
             by_pid: HashMap::new(),
             refusals: HashMap::new(),
             sampled: None,
+            idle_since: None,
         }
     }
 
@@ -82,9 +88,11 @@ impl Trials {
         let is_spread = guests
             .iter()
             .any(|(pid, node)| *node != HOME_NODE && may_share(pid));
-        let is_near_host_idle = !is_spread
-            && !core.is_any_moving()
-            && self.bytes_saved_by_near_host(core) < SAVED_BYTES_MIN;
+        let is_needed = is_spread || self.bytes_saved_by_near_host(core) >= SAVED_BYTES_MIN;
+        let is_idle = !is_needed && !guests.is_empty();
+        self.idle_since = is_idle.then(|| self.idle_since.unwrap_or(now));
+        let is_near_host_idle =
+            !core.is_any_moving() && self.idle_since.is_some_and(|since| now - since >= LINGER);
         if samples.keys().any(|pid| core.has_image(*pid)) {
             // They wait for a process that has not arrived.
             samples.values_mut().for_each(|sample| sample.lost = 0.0);

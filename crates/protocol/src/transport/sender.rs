@@ -43,6 +43,7 @@ pub struct Sender {
     /// Made when it is first of use.
     packer: Option<Box<Packer>>,
     chooser: Chooser,
+    may_pack: bool,
     /// Most bytes a second that its link can carry, whatever the kernel has measured.
     rate_max: u64,
 }
@@ -57,6 +58,7 @@ impl Sender {
             has_queued: false,
             failed: false,
             small_frames: 0,
+            may_pack: true,
             packer: None,
             chooser: Chooser::default(),
             rate_max: u64::MAX,
@@ -76,6 +78,11 @@ impl Sender {
             self.rate_max = FAR_TUNNEL_RATE;
             self.chooser.note_rate(FAR_TUNNEL_RATE);
         }
+    }
+
+    /// Records that the other end runs on the same cores. Its work would count as the time of the link, which then seems slow.
+    pub fn never_pack(&mut self) {
+        self.may_pack = false;
     }
 
     /// Adds the bytes of this lane, both ways, to `traffic` from now on. Only the first call has an effect.
@@ -143,7 +150,7 @@ impl Sender {
     pub fn send_packed(&mut self, kind: Kind, request: u64) -> Result<(), LaneError> {
         let payload_bytes = self.buffer.len().saturating_sub(PAYLOAD_START);
         let is_sound = self.begun && !self.failed && payload_bytes <= PAYLOAD_BYTES_MAX;
-        if !is_sound || payload_bytes < PAYLOAD_BYTES_MIN {
+        if !is_sound || !self.may_pack || payload_bytes < PAYLOAD_BYTES_MIN {
             return self.send(kind, request);
         }
         if let Ok(rate) = sys::tcp::reached_rate(self.stream().as_fd()) {
