@@ -480,16 +480,17 @@ fn a_host_without_memory_adds_no_commands() {
     assert!(matches!(peak.trim().parse(), Ok(1..=3)), "{peak}");
 }
 
+/// The programs mostly sleep on the host, which has fewer cores than it offers. At home they compute, and so keep their slots.
 #[test]
 fn the_programs_of_a_lost_host_start_again_as_home_has_room_or_a_signal_comes() {
     let cluster = with_server(16, "");
     let script = format!(
-        r#"echo 'until (-e "end") {{ for (1..300000) {{}} select undef, undef, undef, 0.05 if (times)[0] > 0.3 }}' > spin
+        r#"echo 'until (-e "end") {{ for (1..300000) {{}} select undef, undef, undef, 0.05 if (times)[0] > 0.3 && !-e "lost" }}' > spin
         printf 'all: 1 2 3 4 5 6 7\n1:\n\t@perl spin\n2 3 4 5 6 7:\n\t@until grep -q "moved n1" log; do sleep 0.1; done; perl spin; echo $$? >> ends' > spin.mk
         says() {{ until [ $(grep -c "$2" log) -ge $1 ]; do sleep 0.05; done; }}
         : > log; mosexec -v -j --spare-home --survive make -f spin.mk 2>> log &
         until [ $(mosps -o host,command | grep -c '^n2 *perl') = 7 ]; do sleep 0.1; done
-        kill -9 $(pgrep -P $(pgrep -f "mos[d].*{}") -f homenode-runtime)
+        : > lost; kill -9 $(pgrep -P $(pgrep -f "mos[d].*{}") -f homenode-runtime)
         says 2 'at home.*is lost'; sleep 0.5; grep -c 'at home.*is lost' log
         kill $(mosps -o pid,host,command | awk '$2 == "n2" && $3 == "perl" {{ pid = $1 }} END {{ print pid }}')
         until [ -s ends ]; do sleep 0.05; done; : > end; wait $!; echo $(cat ends)"#,
