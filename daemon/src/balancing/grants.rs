@@ -8,6 +8,7 @@ use node::api::scheduling::{Claim, Moved, Report};
 use sys::thread::lock;
 
 use super::offers;
+use super::processes::owner;
 use crate::Daemon;
 
 /// Most cores or seconds that a job may state.
@@ -31,7 +32,7 @@ pub(super) fn sane(figure: f64) -> f64 {
 /// They are too many, or name a node that is no member.
 pub(crate) fn grant(
     daemon: &Daemon,
-    job: Job,
+    job @ (user, _): Job,
     version: u64,
     claims: &[Claim],
 ) -> anyhow::Result<Answer> {
@@ -57,12 +58,17 @@ pub(crate) fn grant(
         for (claim, numbered) in claims
             .iter()
             .zip(numbered)
-            .filter(|(it, _)| it.from.is_some())
+            .filter(|(it, _)| it.from.is_some() && may_speak_for(user, it.pid))
         {
             other_moves.set_ordered(claim.pid, Some(numbered.to));
         }
     }
     Ok(answer)
+}
+
+/// Otherwise a user could hide the events of another's moves.
+fn may_speak_for(user: u32, pid: i32) -> bool {
+    user == 0 || owner(pid) == Some(user)
 }
 
 /// Takes in the report of a job.
@@ -89,7 +95,7 @@ pub(super) fn record(daemon: &Daemon, user: u32, moved: &Moved) {
         reason,
         ..
     } = moved;
-    if moved.result != Some(Ok(())) {
+    if moved.result != Some(Ok(())) && may_speak_for(user, *pid) {
         lock(&daemon.other_moves).set_ordered(*pid, None);
     }
     let Some(result) = &moved.result else { return };
