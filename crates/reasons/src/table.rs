@@ -57,7 +57,7 @@ reasons! {
     // Where a new program starts.
     Chosen(why: String) => Lasting, OTHER, "{why}";
     HasSlot => Transient, OTHER, "it computes, and finishes soonest there";
-    NoHost => Transient, "no-host", "no other node accepts guests";
+    NoHost => Transient, "no-host", "no other node accepts guests, or none has joined yet";
     Probe => Transient, OTHER, "the program is new, so it is measured at home first";
     Helper => Lasting, OTHER, "serving it on another node would cost home about as much as running it";
     Drives => Lasting, OTHER, "it starts the programs of a parallel job";
