@@ -109,6 +109,16 @@ impl LinkTable {
         entry.inbound = sane(inbound).or(entry.inbound);
     }
 
+    /// Takes an `earlier` probe of the link to `node` for one of `now`, unless the round-trip time shows another link.
+    pub fn recall_probe(&mut self, node: NodeId, earlier: Link, now: Duration) {
+        let entry = self.entries.entry(node).or_default();
+        let is_same = |round_trip: &f64| !has_changed(*round_trip, earlier.round_trip);
+        if let Some(round_trip) = entry.measurement().round_trip.filter(is_same) {
+            entry.probed = Some((now, round_trip));
+            self.add_probe(node, earlier.outbound, earlier.inbound);
+        }
+    }
+
     /// Records the throughput of a job's transfer to `node`. That is a lower bound: TCP starts slowly, and transfers share
     /// the link.
     pub fn add_transfer(&mut self, node: NodeId, rate: f64) {
@@ -272,6 +282,17 @@ mod tests {
             table.next_probe(&[], &alive, now + STALE + PROBE_AGAIN),
             Some(used)
         );
+    }
+
+    #[test]
+    fn an_earlier_probe_serves_only_the_same_link() {
+        for (ms, is_same) in [(12, true), (1, false), (60, false)] {
+            let (mut table, node, now) = (LinkTable::default(), NodeId(1), Duration::ZERO);
+            table.add_round_trip(node, ms * MS);
+            table.recall_probe(node, Link::new(10.0, 80.0), now);
+            assert_eq!(table.measurement(node).inbound, is_same.then_some(1e7));
+            assert_eq!(table.next_probe(&[node], &[node], now).is_none(), is_same);
+        }
     }
 
     #[test]

@@ -6,14 +6,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use cluster::link::Link;
 use cluster::load::NodeId;
 use protocol::{Kind, Receiver, Sender};
 use sys::thread::lock;
 
 use super::peers;
 use super::wire::{self, Question};
-use crate::Daemon;
 use crate::membership::members::Member;
+use crate::{Daemon, Purpose};
 
 /// Interval at which one link may be probed.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -62,9 +63,19 @@ pub(crate) fn probe(daemon: &Daemon, member: &Member) {
             Ok((wire::recv::<f64>(&mut receiver)?, inbound))
         })
     });
-    match measured {
-        Ok((out, back)) => lock(&daemon.links).add_probe(member.key.node_id(), out, back),
-        Err(error) => tracing::debug!("probe the link to {}: {error:#}", member.name),
+    let (node, (outbound, inbound)) = match measured {
+        Ok(rates) => (member.key.node_id(), rates),
+        Err(error) => return tracing::debug!("probe the link to {}: {error:#}", member.name),
+    };
+    lock(&daemon.links).add_probe(node, outbound, inbound);
+    let round_trip = lock(&daemon.links).measurement(node).round_trip;
+    if let (Purpose::SshHome(hosts), Some(round_trip)) = (&daemon.purpose, round_trip) {
+        let link = Link {
+            round_trip,
+            outbound,
+            inbound,
+        };
+        hosts.keep_link(&member.name, link);
     }
 }
 

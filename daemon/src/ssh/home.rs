@@ -12,6 +12,7 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use cluster::link::Link;
 use cluster::load::MEASURE_EVERY;
 use node::api::job_daemon::{Awaited, SshJob};
 use sys::thread::lock;
@@ -228,6 +229,11 @@ impl Hosts {
             Some(Status::Up(route)) => route,
             _ => Route::default(),
         }
+    }
+
+    /// Keeps the result of a probe for later jobs.
+    pub(crate) fn keep_link(&self, name: &str, link: Link) {
+        self.last_logins.set_link(name, link, crate::unix_seconds());
     }
 
     /// Returns the time since something has come from a host that is connected.

@@ -1,13 +1,17 @@
-//! How the last login to each host went. With that a job need not wait for the next one.
+//! How the last login to each host went, and the last probe of its link. With those a job need not wait for the next ones.
 
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cluster::link::Link;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Pause after each refusal in a row. sshd and fail2ban shut an address out after about five within minutes.
 const PAUSES_S: [u64; 4] = [0, 60, 300, 900];
+/// Time for which a probe serves later jobs. A laptop changes networks, and their round-trip times may be alike.
+const PROBE_LASTS_S: u64 = 3600;
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct LastLogin {
@@ -44,31 +48,69 @@ impl LastLogin {
     }
 }
 
-/// The directory with a file for each host; `None`: nothing is kept.
+#[derive(Serialize, Deserialize)]
+struct LastProbe {
+    link: Link,
+    /// Seconds since 1970.
+    at: u64,
+}
+
+/// The directory with the files of each host; `None`: nothing is kept.
 pub(super) struct LastLogins(pub(super) Option<PathBuf>);
 
 impl LastLogins {
-    fn path(&self, host: &str) -> Option<PathBuf> {
-        Some(
-            self.0
-                .as_ref()?
-                .join(format!("login-{}.json", host.replace('/', "+"))),
-        )
-    }
-
     pub(super) fn get(&self, host: &str) -> Option<LastLogin> {
-        serde_json::from_slice(&fs::read(self.path(host)?).ok()?).ok()
+        self.read("login", host)
     }
 
     pub(super) fn set(&self, host: &str, login: &LastLogin) {
-        if let (Some(path), Ok(text)) = (self.path(host), serde_json::to_vec(login)) {
-            // Other jobs read it meanwhile. Without a file they only wait for the host.
+        self.write("login", host, login);
+    }
+
+    /// Returns the link to `host` if that has been probed lately. `now`: in seconds since 1970.
+    pub(super) fn link(&self, host: &str, now: u64) -> Option<Link> {
+        let LastProbe { link, at } = self.read("link", host)?;
+        (now.checked_sub(at)? < PROBE_LASTS_S).then_some(link)
+    }
+
+    pub(super) fn set_link(&self, host: &str, link: Link, at: u64) {
+        self.write("link", host, &LastProbe { link, at });
+    }
+
+    fn path(&self, kind: &str, host: &str) -> Option<PathBuf> {
+        let name = format!("{kind}-{}.json", host.replace('/', "+"));
+        Some(self.0.as_ref()?.join(name))
+    }
+
+    fn read<T: DeserializeOwned>(&self, kind: &str, host: &str) -> Option<T> {
+        serde_json::from_slice(&fs::read(self.path(kind, host)?).ok()?).ok()
+    }
+
+    fn write(&self, kind: &str, host: &str, value: &impl Serialize) {
+        if let (Some(path), Ok(text)) = (self.path(kind, host), serde_json::to_vec(value)) {
+            // Other jobs read it meanwhile. Without a file they only wait for the host, or probe its link.
             let new = path.with_extension(std::process::id().to_string());
             let _ = fs::write(&new, text)
                 .and_then(|()| fs::rename(&new, path))
                 .or_else(|_| fs::remove_file(&new));
         }
     }
+}
+
+#[test]
+fn a_probe_serves_its_host_for_an_hour() {
+    let directory = tempfile::tempdir().unwrap();
+    let kept = LastLogins(Some(directory.path().to_owned()));
+    kept.set_link("box", Link::LOOPBACK, 1000);
+    let is_known = [
+        ("box", 1000),
+        ("box", 4599),
+        ("box", 4600),
+        ("box", 999),
+        ("lab", 1000),
+    ]
+    .map(|(host, now)| kept.link(host, now).is_some());
+    assert_eq!(is_known, [true, true, false, false, false]);
 }
 
 #[test]

@@ -222,6 +222,12 @@ impl Link<'_> {
             // The hello and the first load come before any pong.
             (Heard::RoundTrip(round_trip), Some(node)) => {
                 lock(&daemon.links).add_round_trip(node, round_trip);
+                let now = crate::unix_seconds();
+                if !self.is_up()
+                    && let Some(link) = self.hosts.last_logins.link(&self.host.name, now)
+                {
+                    lock(&daemon.links).recall_probe(node, link, daemon.began.elapsed());
+                }
                 self.set_alive(true);
                 if !self.is_up() {
                     let load = lock(&daemon.view).loads.get(&node).map(|(load, _)| *load);
