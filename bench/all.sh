@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Measures all figures of docs/performance.md. Needs root, two cores, an idle machine and about two hours.
 #
-#   all.sh [SECTION]...    real alone server census two home guest options moves calls
+#   all.sh [SECTION]...    real alone server width census two home guest options moves calls
 set -euo pipefail
 cd "$(dirname "$0")/.."
 fail() { printf 'all.sh: %s\n' "$*" >&2; exit 2; }
-sections=(real alone server census two home guest options moves calls)
+sections=(real alone server width census two home guest options moves calls)
 [ $# -gt 0 ] || set -- "${sections[@]}"
 for section; do
     [[ " ${sections[*]} " = *" $section "* ]] || fail "there is no section $section; sections: ${sections[*]}"
@@ -38,10 +38,8 @@ section_alone() {
     run homenode-bench-real debian --nodes 2 --ways alone,first
     run homenode-bench-real linux leveldb --nodes 2 --ways alone,first,again,distcc,pump
 }
-section_server() {
-    run homenode-bench-real --server --figures "$work/figures.json"
-    run simulate --measured "$work/figures.json"
-}
+section_server() { run homenode-bench-real --server; }
+section_width() { run homenode-bench-real --width; }
 section_census() { run homenode-bench-real --census; }
 section_two() {
     over make --unprivileged $rack $lan $wan

@@ -1,4 +1,4 @@
-# A forked pool of 16 workers, which search 200 MB of NumPy data that their parent has loaded.
+# A forked pool of 16 workers, or as many as WORKERS says, which search 200 MB of NumPy data that their parent has loaded.
 prepare() {
     venv numpy==2.2.6
     # Random bits, so that compression saves nothing.
@@ -7,7 +7,7 @@ import numpy
 numpy.save('hashes', numpy.random.default_rng(0).integers(2**64, size=(500, 50_000), dtype='uint64'))"
 }
 toolchain() { ls -d /usr/lib/python3.*; }
-workers() { echo 16; }
+workers() { echo "${WORKERS:-16}"; }
 clean() { rm -f output; }
 run() {
     "$@" venv/bin/python -c "

@@ -20,7 +20,10 @@ const SEATS: &str = "HOMENODE_BENCH_SEATS";
 /// What is stored of an ideal run.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Ideal {
+    /// Elapsed time; with a `span`, CPU time.
     pub(crate) seconds: f64,
+    /// See [`Width::native_span`](cluster::sim::measured::Width::native_span).
+    pub(crate) span: Option<f64>,
     pub(crate) result: String,
 }
 

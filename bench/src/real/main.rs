@@ -5,6 +5,8 @@
 //! |---|---|
 //! | `job.rs` | a job, which is a script in `bench/real/` |
 //! | `census.rs` | the further jobs in `bench/census/`, and their table |
+//! | `width.rs` | a laptop and a large server, and their table |
+//! | `serial.rs` | what more cores do not speed up |
 //! | `ideal.rs` | placement at no cost: the yardstick |
 //! | `set_up.rs` | the machines, and a job's command on them |
 //! | `run.rs` | one run, and what is counted of it |
@@ -17,7 +19,9 @@ mod ideal;
 mod job;
 mod reported;
 mod run;
+mod serial;
 mod set_up;
+mod width;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -42,6 +46,7 @@ struct Options {
     #[arg(default_value_if("census", "true", None))]
     #[arg(default_values = ["linux", "leveldb", "ripgrep", "go", "pytest", "search"])]
     #[arg(default_values_if("server", "true", ["linux", "leveldb", "ripgrep", "go", "pytest", "search", "pool"]))]
+    #[arg(default_values_if("width", "true", ["linux", "ripgrep", "pytest", "pool"]))]
     jobs: Vec<String>,
     /// Sizes of clusters. Two nodes have a core each and a cable, more have a part of a core each and a switch
     #[arg(long, value_delimiter = ',', default_value = "2,8", value_parser = clap::value_parser!(u8).range(2..=64))]
@@ -56,11 +61,16 @@ struct Options {
     /// relative to the laptop alone
     #[arg(long, conflicts_with_all = ["nodes", "percent", "server"])]
     census: bool,
-    /// The cable between two machines; with --server or --census the default is 10,200
+    /// Instead, such a laptop that claims 8 cores and a server that claims 64, under -j --spare-home. Gives the CPU time of each
+    /// thread that serves the whole job, and the bounds that follow. Times are relative to the native CPU time
+    #[arg(long, conflicts_with_all = ["nodes", "percent", "server", "census"])]
+    width: bool,
+    /// The cable between two machines; with --server, --census or --width the default is 10,200
     #[arg(long, value_name = "MS,MBIT", default_value = "0.2,1000")]
     #[arg(
         default_value_if("server", "true", "10,200"),
-        default_value_if("census", "true", "10,200")
+        default_value_if("census", "true", "10,200"),
+        default_value_if("width", "true", "10,200")
     )]
     cable: Shape,
     /// Runs of each job, in one new cluster. Without `ideal`, times are relative to `alone`, or else to the stored ideal
@@ -69,10 +79,11 @@ struct Options {
         value_delimiter = ',',
         default_value = "ideal,first,again,distcc,pump",
         default_value_if("server", "true", "ideal,first,again,like,wide"),
-        default_value_if("census", "true", "alone,first,again")
+        default_value_if("census", "true", "alone,first,again"),
+        default_value_if("width", "true", "ideal,first,again")
     )]
     ways: Vec<Way>,
-    /// Options of mosexec in place of -j; with --server or --census, further ones
+    /// Options of mosexec in place of -j; with --server, --census or --width, further ones
     #[arg(long, allow_hyphen_values = true)]
     options: Option<String>,
     /// Add the figures of each run to this file, for `simulate --measured`
@@ -96,6 +107,9 @@ impl Options {
         }
         if self.census {
             return vec![SetUp::Census(self.cable)];
+        }
+        if self.width {
+            return vec![SetUp::Width(self.cable)];
         }
         let cluster = |nodes: &u8| match *nodes {
             2 => SetUp::Pair(self.cable),
@@ -137,6 +151,10 @@ fn bench(options: &Options) -> Result<()> {
             &[Way::Ideal, Way::Like, Way::Wide, Way::Distcc, Way::Pump],
             "of the census are alone, first and again",
         ),
+        _ if options.width => (
+            &[Way::Alone, Way::Like, Way::Wide, Way::Distcc, Way::Pump],
+            "of --width are ideal, first and again",
+        ),
         _ => (
             &[Way::Like, Way::Wide],
             "like and wide need a server: add --server",
@@ -166,6 +184,9 @@ fn bench(options: &Options) -> Result<()> {
             && let Some(table) = figures.table(set_up.machines())
         {
             print!("\n{table}");
+        }
+        if options.width {
+            print!("\n{}", width::table(figures.runs()));
         }
         if options.census {
             let is_parallel = |name: &str| {

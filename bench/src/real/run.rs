@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 use cluster::link::Traffic;
-use cluster::sim::measured::Measured;
+use cluster::sim::measured::{Measured, Serial, Width};
 use testbed::rack::Rack;
 use testbed::server;
 
@@ -17,6 +17,7 @@ use crate::Options;
 use crate::ideal::Ideal;
 use crate::job::Job;
 use crate::reported::{compilers, proxy_seconds, round_trips};
+use crate::serial;
 use crate::set_up::SetUp;
 
 /// Time in which the load of the last run fades, and inputs get old enough to be cached.
@@ -25,6 +26,8 @@ const SETTLE: Duration = Duration::from_secs(2);
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// Exit status of timeout(1) when the time is up.
 const TIMED_OUT: i32 = 124;
+/// The busiest threads that are shown.
+const THREADS_SHOWN: usize = 10;
 /// The lines of `mosexec --report` that are shown.
 const REPORTED: [&str; 5] = [
     "waited for home",
@@ -37,7 +40,8 @@ const REPORTED: [&str; 5] = [
 /// A way to run a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Way {
-    /// Without Homenode, each compiler or worker on a free node's processor; with --server, the whole job there by ssh
+    /// Without Homenode, each compiler or worker on a free node's processor; with --server, the whole job there by ssh; with
+    /// --width, on the laptop with a worker for each core that it claims
     Ideal,
     /// Without Homenode, on the home node
     Alone,
@@ -115,6 +119,7 @@ pub(crate) struct Run {
     stats: Option<PathBuf>,
     /// Most bytes that were in use on the server.
     server_memory: Option<u64>,
+    width: Option<Width>,
 }
 
 impl Run {
@@ -147,9 +152,19 @@ impl Run {
         job.call(&format!("clean; give_to {user}"))?;
         std::thread::sleep(SETTLE);
         let (before, began) = (Usage::of(rack)?, Instant::now());
-        let (status, server_memory) = match set_up.is_server() {
-            true => with_peak_memory(rack, || command.status()),
-            false => (command.status(), None),
+        let (mut server_memory, mut width) = (None, None);
+        let status = match set_up {
+            SetUp::Width(_) => {
+                let (status, watched) = serial::watch(rack, || command.status());
+                width = Some(watched);
+                status
+            }
+            SetUp::Server(_) | SetUp::Census(_) => {
+                let (status, peak) = with_peak_memory(rack, || command.status());
+                server_memory = peak;
+                status
+            }
+            _ => command.status(),
         };
         let status = status.context("start the job")?;
         Ok(Run {
@@ -159,6 +174,7 @@ impl Run {
             has_timed_out: status.code() == Some(TIMED_OUT),
             result: job.call("result").ok().filter(|_| status.success()),
             server_memory,
+            width,
             log,
             stats,
         })
@@ -189,6 +205,10 @@ impl Run {
                 inbound: (self.usage.received * 1e6).round(),
             },
             server_memory: self.server_memory,
+            width: self.width.clone().map(|width| Width {
+                native_span: ideal.span.unwrap_or_default(),
+                ..width
+            }),
             compilers: self.stats.as_deref().map(compilers).transpose()?,
         })
     }
@@ -202,7 +222,11 @@ impl Run {
             format!("the job fails without Homenode: see {}", self.log.display())
         })?;
         Ok(Ideal {
-            seconds: self.seconds,
+            seconds: self
+                .width
+                .as_ref()
+                .map_or(self.seconds, |_| self.usage.home),
+            span: self.width.as_ref().map(|width| width.span),
             result,
         })
     }
@@ -236,6 +260,21 @@ impl Run {
         );
         if let Some(bytes) = self.server_memory {
             text += &format!("{:11}server's memory  {:.0} MB\n", "", bytes as f64 / 1e6);
+        }
+        if let Some(width) = &self.width {
+            let Width {
+                span, runtime_cpu, ..
+            } = width;
+            text += &format!(
+                "{:11}critical path    {span:.1} s; runtime's CPU time {runtime_cpu:.1} s\n",
+                ""
+            );
+            for Serial { name, cpu, waited } in width.threads.iter().take(THREADS_SHOWN) {
+                text += &format!(
+                    "{:11}{cpu:5.2} s of CPU, {waited:5.2} s of waits  {name}\n",
+                    ""
+                );
+            }
         }
         for line in log
             .lines()

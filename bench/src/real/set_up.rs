@@ -15,6 +15,7 @@ use testbed::{hardware, server};
 
 use crate::job::Job;
 use crate::run::Way;
+use crate::width::{DESCRIPTORS, LAPTOP_CORES, SERVER_CORES};
 use crate::{Options, ideal};
 
 /// Runs a job under mosexec. The caller sets the variables of the two files.
@@ -32,11 +33,13 @@ pub(crate) enum SetUp {
     Server(Shape),
     /// The same with like processors, and a [bare](server::strip) server.
     Census(Shape),
+    /// A laptop and a server that share this machine's cores, and claim [more](crate::width).
+    Width(Shape),
 }
 
 impl SetUp {
     pub(crate) fn is_server(self) -> bool {
-        matches!(self, SetUp::Server(_) | SetUp::Census(_))
+        matches!(self, SetUp::Server(_) | SetUp::Census(_) | SetUp::Width(_))
     }
 
     pub(crate) fn describe(self) -> String {
@@ -45,6 +48,9 @@ impl SetUp {
             SetUp::Rack { nodes, percent } => format!("{nodes} nodes of {percent} % of a core"),
             SetUp::Server(cable) => format!("a laptop and a server of one core each, {cable}"),
             SetUp::Census(cable) => format!("a laptop and a bare server of one core each, {cable}"),
+            SetUp::Width(cable) => format!(
+                "a laptop that claims {LAPTOP_CORES} cores and a server that claims {SERVER_CORES}, {cable}"
+            ),
         }
     }
 
@@ -62,6 +68,7 @@ impl SetUp {
                 link: Link::LOOPBACK,
             },
             SetUp::Server(cable) | SetUp::Census(cable) => Machines::Server(cable.link()),
+            SetUp::Width(cable) => Machines::Wide(cable.link()),
         }
     }
 
@@ -72,8 +79,12 @@ impl SetUp {
                 let cpus = (0..nodes).map(|_| Cpu::share(f64::from(percent) / 100.0));
                 Rack::start(cpus.collect::<Result<_>>()?, None)
             }
-            SetUp::Server(cable) | SetUp::Census(cable) => {
-                let rack = Rack::without_daemons(two_counted_cores()?, Some(cable))?;
+            SetUp::Server(cable) | SetUp::Census(cable) | SetUp::Width(cable) => {
+                let mut cpus = two_counted_cores()?;
+                if let SetUp::Width(_) = self {
+                    cpus.iter_mut().for_each(|cpu| cpu.core = None);
+                }
+                let rack = Rack::without_daemons(cpus, Some(cable))?;
                 server::set_up(&rack).map(|()| rack)
             }
         }
@@ -92,6 +103,7 @@ impl SetUp {
         match self {
             SetUp::Server(_) => on_laptop(server::command(rack, &timeout), rack, job, way, given),
             SetUp::Census(_) => in_census(server::command(rack, &timeout), rack, job, way, given),
+            SetUp::Width(_) => at_width(server::command(rack, &timeout), rack, job, way, given),
             _ => in_cluster(rack.command(HOME, &timeout), rack, job, way, given),
         }
     }
@@ -184,6 +196,43 @@ fn in_census(
             format!("-j {host} {}", options.unwrap_or_default()),
         )
         .env("HOMENODE_SSH_HOSTS", server::NAME);
+    Ok(command)
+}
+
+fn at_width(
+    mut command: Command,
+    rack: &Rack,
+    job: &Job,
+    way: Way,
+    options: Option<&str>,
+) -> Result<Command> {
+    server::set_processors(rack, false)?;
+    command.args(["prlimit", &format!("--nofile={DESCRIPTORS}:")]);
+    add_script(&mut command, rack, job, way)?;
+    let (laptop, cores) = (LAPTOP_CORES.to_string(), hardware::CORES);
+    if way == Way::Ideal {
+        let counts = [
+            "WORKERS",
+            "CARGO_BUILD_JOBS",
+            "PYTEST_XDIST_AUTO_NUM_WORKERS",
+        ];
+        command
+            .envs(counts.map(|name| (name, &laptop)))
+            .env("MAKEFLAGS", format!("-j{laptop}"));
+        return Ok(command);
+    }
+    let options = options.unwrap_or_default();
+    command
+        .env(cores, laptop)
+        .env("WORKERS", (LAPTOP_CORES + SERVER_CORES).to_string())
+        .env(
+            "HOMENODE_SSH",
+            format!("ssh -oSetEnv={cores}={SERVER_CORES}"),
+        )
+        .env(
+            "OPTIONS",
+            format!("--ssh {} -j --spare-home {options}", server::NAME),
+        );
     Ok(command)
 }
 

@@ -2,7 +2,7 @@
 
 use cluster::link::{Link, Traffic};
 use cluster::sim::check::predicted_seconds;
-use cluster::sim::measured::{Machines, Measured};
+use cluster::sim::measured::{Machines, Measured, Serial, Width};
 use cluster::sim::server::predict;
 
 /// Checks all recorded runs on such machines that can be predicted.
@@ -44,6 +44,7 @@ fn rate(cost: fn(&mut Measured)) -> f64 {
         hosts_cpu: 100.0,
         traffic: Traffic::default(),
         server_memory: None,
+        width: None,
         compilers: None,
     };
     cost(&mut run);
@@ -62,4 +63,28 @@ fn each_bound_limits_a_large_server() {
     assert_eq!(rate(|run| run.home_cpu = 25.0), 32.0);
     // It does better alone.
     assert_eq!(rate(|run| run.home_cpu = 150.0), 8.0);
+}
+
+/// Makes `run` a wide one, whose tracer has waited for a second.
+fn widen(run: &mut Measured, tracer_cpu: f64, span: f64) {
+    run.machines = Machines::Wide(Link::new(10.0, 100.0));
+    let tracer = Serial {
+        name: "tracer".into(),
+        cpu: tracer_cpu,
+        waited: 1.0,
+    };
+    run.width = Some(Width {
+        threads: vec![tracer],
+        proxy_cpu: 0.0,
+        runtime_cpu: 0.0,
+        span,
+        native_span: span,
+    });
+}
+
+#[test]
+fn a_busy_thread_or_the_critical_path_limits_both_machines() {
+    assert_eq!(rate(|run| widen(run, 0.0, 1.0)), 8.0 + 64.0);
+    assert_eq!(rate(|run| widen(run, 3.0, 1.0)), 25.0);
+    assert_eq!(rate(|run| widen(run, 3.0, 20.0)), 5.0);
 }

@@ -197,13 +197,15 @@ fn compare_measured(file: &Path, args: &Args) -> Result<(), String> {
     let prediction = |run: &Measured| {
         let rates = server::predict(run, args.laptop_cores, args.server_cores)?;
         Some(format!(
-            "| {} | {:.0} | {:.0} | {:.0} | {:.0} | {:.1} |\n",
+            "| {} | {:.0} | {:.0} | {:.0} | {:.0} | {:.0} | {:.0} | {:.1} |\n",
             label(run),
             rates.by_server,
             rates.by_link,
             rates.by_home,
+            rates.by_thread,
+            rates.by_path,
             rates.together,
-            rates.together / f64::from(args.laptop_cores)
+            rates.speed_up()
         ))
     };
     let check = |run: &Measured| {
@@ -223,9 +225,10 @@ fn compare_measured(file: &Path, args: &Args) -> Result<(), String> {
     }
     if !predictions.is_empty() {
         println!(
-            "| job | measured with | bound by the server | by the link | by home | both machines | speed-up over the laptop |"
+            "| job | measured with | bound by the server | by the link | by home | by a thread | by the critical path | both machines | \
+             speed-up over the laptop |"
         );
-        println!("|---|---|---|---|---|---|---|\n{predictions}");
+        println!("|---|---|---|---|---|---|---|---|---|\n{predictions}");
     }
     if !checks.is_empty() {
         println!("| job | measured with | predicted | measured | predicted / measured |");
@@ -238,7 +241,7 @@ fn compare_measured(file: &Path, args: &Args) -> Result<(), String> {
 fn label(run: &Measured) -> String {
     match run.machines {
         Machines::Rack { nodes, .. } => format!("{} | {nodes} nodes", run.job),
-        Machines::Server(link) => {
+        Machines::Server(link) | Machines::Wide(link) => {
             let (ms, mbits) = (
                 (link.round_trip * 1e6).round() / 1e3,
                 link.outbound * 8.0 / 1e6,

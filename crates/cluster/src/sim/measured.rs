@@ -19,6 +19,48 @@ pub enum Machines {
     },
     /// A laptop and a server of one core each, with this link between them.
     Server(Link),
+    /// The same, but they claim many cores and share the real ones. Elapsed times say nothing.
+    Wide(Link),
+}
+
+/// A thread that serves a whole job.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Serial {
+    /// Its machine, program and name.
+    pub name: String,
+    /// Its CPU seconds.
+    pub cpu: f64,
+    /// Of a tracer, the seconds in which it has waited for a tracee.
+    pub waited: f64,
+}
+
+impl Serial {
+    /// Seconds in which it could serve nobody else.
+    pub fn busy(&self) -> f64 {
+        self.cpu + self.waited
+    }
+}
+
+/// What bounds a run on [`Machines::Wide`], however many cores there are.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Width {
+    /// The busiest thread of each name.
+    pub threads: Vec<Serial>,
+    /// CPU seconds of the whole home proxy.
+    pub proxy_cpu: f64,
+    /// CPU seconds of the whole runtime.
+    pub runtime_cpu: f64,
+    /// The critical path: the seconds that the run would take if each runnable thread had a core.
+    pub span: f64,
+    /// The same without Homenode, with a worker for each core of the laptop.
+    pub native_span: f64,
+}
+
+impl Width {
+    /// The seconds of the busiest thread.
+    pub fn busiest(&self) -> f64 {
+        self.threads.iter().map(Serial::busy).fold(0.0, f64::max)
+    }
 }
 
 /// The processes of a build whose compilers do not wait for each other.
@@ -43,7 +85,7 @@ pub struct Measured {
     pub machines: Machines,
     /// Elapsed time.
     pub seconds: f64,
-    /// Elapsed time without Homenode: with placement at no cost, or on the server by ssh.
+    /// Elapsed time without Homenode: with placement at no cost, or on the server by ssh. Of a wide run, the native CPU time.
     pub ideal_seconds: f64,
     /// CPU seconds of everything at home.
     pub home_cpu: f64,
@@ -53,6 +95,8 @@ pub struct Measured {
     pub traffic: Traffic,
     /// Most bytes of memory that were in use on the server.
     pub server_memory: Option<u64>,
+    /// `None`: the machines are not wide.
+    pub width: Option<Width>,
     /// `None`: the job is no such build.
     pub compilers: Option<Compilers>,
 }
