@@ -64,12 +64,12 @@ fn receive(
 fn keep_flushing(supervisor: &Supervisor) {
     let delegations = &supervisor.files.delegations;
     loop {
-        let is_tick = delegations.await_alarm();
-        if is_tick {
-            supervisor.files.catch_up();
+        let due = delegations.await_alarm();
+        if let Some(backlog) = due {
+            supervisor.files.catch_up(backlog);
         }
         delegations.flush();
-        if is_tick {
+        if due.is_some() {
             delegations.disarm();
         }
     }

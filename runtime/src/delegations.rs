@@ -42,28 +42,37 @@ pub(crate) struct Delegations {
 struct Alarm {
     /// The log is to be sent now.
     is_urgent: bool,
-    /// When home is to learn what is unsent.
-    due: Option<Instant>,
-    /// When it was last due, and the last wait for a private backlog.
+    /// When home is to learn what others may wait for, and all the rest. So one guest's output does not wake the deputies of all.
+    awaited: Option<Instant>,
+    private: Option<Instant>,
+    /// When the rest was last due, and the wait for that.
     last: Option<Instant>,
     private_wait: Duration,
 }
 
 impl Alarm {
-    fn arm(&mut self, backlog: Backlog) {
-        let now = Instant::now();
-        self.private_wait = match self.last.is_some_and(|last| now < last + BUSY_WITHIN) {
-            true => FLUSH_AFTER_MAX.min(2 * self.private_wait),
-            false => FLUSH_AFTER,
-        };
-        let wait = if backlog == Backlog::Private {
-            self.private_wait
-        } else {
-            FLUSH_AFTER
-        };
-        let due = now + wait + round_trip::time();
-        self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
-        self.last = self.due;
+    fn arm(&mut self, backlog: Backlog, now: Instant, round_trip: Duration) {
+        if backlog == Backlog::Awaited {
+            self.awaited.get_or_insert(now + FLUSH_AFTER + round_trip);
+        }
+        if self.private.is_none() {
+            self.private_wait = match self.last.is_some_and(|last| now < last + BUSY_WITHIN) {
+                true => FLUSH_AFTER_MAX.min(2 * self.private_wait),
+                false => FLUSH_AFTER,
+            };
+            self.private = Some(now + self.private_wait + round_trip);
+            self.last = self.private;
+        }
+    }
+
+    /// Returns the least backlog that is to be sent `now`, and stops its timer.
+    fn take_due(&mut self, now: Instant) -> Option<Backlog> {
+        if self.private.take_if(|due| *due <= now).is_some() {
+            self.awaited = None;
+            return Some(Backlog::Private);
+        }
+        let awaited = self.awaited.take_if(|due| *due <= now);
+        awaited.map(|_| Backlog::Awaited)
     }
 }
 
@@ -92,7 +101,7 @@ impl Delegations {
         let result = work(&mut client);
         let backlog = client.backlog();
         if self.armed.fetch_max(backlog as u8, SeqCst) < backlog as u8 {
-            lock(&self.alarm).arm(backlog);
+            lock(&self.alarm).arm(backlog, Instant::now(), round_trip::time());
             self.rung.notify_one();
         }
         result
@@ -123,18 +132,17 @@ impl Delegations {
         client.logged()
     }
 
-    /// Waits until the flusher has work. Returns whether its timer has run out.
-    pub(crate) fn await_alarm(&self) -> bool {
+    /// Waits until the flusher has work. Returns the backlog whose timer has run out, if any.
+    pub(crate) fn await_alarm(&self) -> Option<Backlog> {
         let mut alarm = lock(&self.alarm);
         loop {
-            let left = alarm
-                .due
-                .map(|due| due.saturating_duration_since(Instant::now()));
-            let is_due = left.is_some_and(|left| left.is_zero());
-            if std::mem::take(&mut alarm.is_urgent) || is_due {
-                alarm.due.take_if(|_| is_due);
-                return is_due;
+            let now = Instant::now();
+            let due = alarm.take_due(now);
+            if std::mem::take(&mut alarm.is_urgent) || due.is_some() {
+                return due;
             }
+            let next = alarm.awaited.into_iter().chain(alarm.private).min();
+            let left = next.map(|next| next - now);
             let woken = self.rung.wait_timeout(alarm, left.unwrap_or(Duration::MAX));
             alarm = woken.unwrap_or_else(PoisonError::into_inner).0;
         }
@@ -168,5 +176,27 @@ impl Delegations {
                     .wait_while(lock(&self.client), |_| self.applied() < number),
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn output_neither_hastens_nor_delays_what_is_private() {
+        let (mut alarm, began) = (Alarm::default(), Instant::now());
+        let mut private = Vec::new();
+        for ms in (0..3000).step_by(5) {
+            let now = began + Duration::from_millis(ms);
+            let due = alarm.take_due(now);
+            assert!(due.is_some() || ms == 0);
+            private.extend((due == Some(Backlog::Private)).then_some(ms));
+            alarm.arm(Backlog::Awaited, now, Duration::ZERO);
+        }
+        assert_eq!(
+            private,
+            [5, 15, 35, 75, 155, 315, 635, 1135, 1635, 2135, 2635]
+        );
     }
 }

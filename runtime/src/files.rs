@@ -19,7 +19,7 @@ use sys::thread::lock;
 use syscalls::GuestMemory;
 use vfs::Client;
 use vfs::call::{Call, Command};
-use vfs::client::{Answer, Caller, Isolation, Scope, SignalCount, TableId};
+use vfs::client::{Answer, Backlog, Caller, Isolation, Scope, SignalCount, TableId};
 
 use crate::delegations::{Delegations, news};
 use crate::guest::Thread;
@@ -245,9 +245,9 @@ impl Files {
         }
     }
 
-    /// Has the deputies of all tables that lag make the calls that were answered here. Does not wait for them.
-    pub(crate) fn catch_up(&self) {
-        let mut lagging: Vec<TableId> = self.delegations.with(Client::lagging);
+    /// Has the deputies of the tables with such a `backlog` make the calls that were answered here. Does not wait for them.
+    pub(crate) fn catch_up(&self, backlog: Backlog) {
+        let mut lagging: Vec<TableId> = self.delegations.with(|client| client.lagging(backlog));
         if lagging.is_empty() {
             return;
         }
@@ -265,7 +265,7 @@ impl Files {
 
     /// Lets the next request of any guest see the calls of all others.
     pub(crate) fn catch_up_all(&self) {
-        self.catch_up();
+        self.catch_up(Backlog::Private);
         self.delegations.with(Client::barrier);
     }
 }

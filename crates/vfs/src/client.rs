@@ -335,7 +335,7 @@ impl Client {
                 .push(DeputyCall::Ignore { signal, is_ignored }),
         }
         table.touch(&mut self.shared);
-        self.shared.log.hurry();
+        self.shared.log.hurry(table.pid);
         true
     }
 
@@ -353,14 +353,17 @@ impl Client {
         true
     }
 
-    /// Returns the tables whose deputies lag behind, to be [synchronised](Client::sync) when no request does that.
-    pub fn lagging(&mut self) -> Vec<TableId> {
-        let tables = &self.tables;
-        self.shared.log.is_awaited = false;
-        self.shared
-            .dirty
-            .retain(|id| tables.get(id).is_some_and(FdTable::is_lagging));
-        self.shared.dirty.iter().copied().collect()
+    /// Returns the tables whose deputies lag behind by at least such a `backlog`, to be [synchronised](Client::sync) when no request
+    /// does that.
+    pub fn lagging(&mut self, backlog: Backlog) -> Vec<TableId> {
+        let (tables, Shared { dirty, log, .. }) = (&self.tables, &mut self.shared);
+        log.is_awaited = false;
+        let hurried = std::mem::take(&mut log.hurried);
+        dirty.retain(|id| tables.get(id).is_some_and(FdTable::is_lagging));
+        // One that hears others may pass on what they have done.
+        let is_awaited = |of: &FdTable| of.hears_guests || hurried.contains(&of.pid);
+        let is_meant = |id: &TableId| backlog < Backlog::Awaited || is_awaited(&tables[id]);
+        dirty.iter().copied().filter(is_meant).collect()
     }
 
     /// Logs a barrier: what follows sees the calls of all tables that have been synchronised.

@@ -127,7 +127,7 @@ impl FdTable {
             }
             self.return_file(shared, self.key(fd)?);
             self.deferred.add_to_deputy();
-            shared.log.hurry();
+            shared.log.hurry(self.pid);
         }
         let is_unused = self.is_at_home(fd) && self.file(fd).is_some_and(|file| !file.is_used);
         self.unused_opens = self.unused_opens.saturating_add(is_unused.into());

@@ -27,6 +27,8 @@ pub(super) struct Log {
     is_due: bool,
     /// See [`Backlog::Awaited`](super::Backlog::Awaited).
     pub(super) is_awaited: bool,
+    /// The processes whose deputies have to catch up for that.
+    pub(super) hurried: HashSet<i32>,
     /// Hashes of the paths that programs have used, and those of them that are not logged yet.
     seen: HashSet<u64>,
     used: HashMap<u32, Vec<Want>>,
@@ -79,9 +81,10 @@ impl Log {
         self.is_due = true;
     }
 
-    /// Records that another process may be waiting for what has just been done.
-    pub(super) fn hurry(&mut self) {
+    /// Records that another process may be waiting for what process `pid` has just done.
+    pub(super) fn hurry(&mut self, pid: i32) {
         self.is_awaited = true;
+        self.hurried.insert(pid);
     }
 
     /// Logs a write, as a part of the last entry if it continues that. Those to a pipe stay apart: its capacity depends on their sizes.

@@ -266,7 +266,7 @@ impl Client {
             (stream.left, stream.is_used) =
                 (stream.left.saturating_sub(bytes.max(STREAM_COST_MIN)), true);
             table.deferred.add_to_deputy();
-            shared.log.hurry();
+            shared.log.hurry(table.pid);
             table.pending.push(DeputyCall::Write {
                 fd,
                 data: data.to_vec(),
@@ -283,7 +283,7 @@ impl Client {
             file.offset = credit.end;
         }
         if file.exclusive.as_mut().is_none_or(|of| of.change(caller)) {
-            shared.log.hurry();
+            shared.log.hurry(pid);
         }
         shared.log.push_write((pid, credit.fd), file.kind, at, data);
         if file.kind == Opened::Pipe {
