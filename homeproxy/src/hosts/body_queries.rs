@@ -20,6 +20,9 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Most bytes of a recording: it has room for 100,000 threads.
 const RECORDING_BYTES_MAX: u64 = 16 << 20;
 
+/// Most questions that are sent before their answers are read. They fit the smallest buffer of a socket.
+const QUESTIONS_MAX: usize = 128;
+
 /// The lane to a host, once it is there.
 #[derive(Default)]
 pub(crate) struct Inspector {
@@ -76,6 +79,20 @@ impl Inspector {
         self.exchange(Kind::AskBody, &payload, bytes_max)
     }
 
+    /// As [`ask`](Self::ask) for `questions` that only read, in few round trips. The list is short if the host is lost.
+    pub(crate) fn ask_all(&self, questions: &[Question]) -> Vec<Option<(Answer, Vec<u8>)>> {
+        let encode = |question: &Question| {
+            let mut payload = Vec::new();
+            question.encode(&mut payload);
+            payload
+        };
+        let payloads = Vec::from_iter(questions.iter().map(encode));
+        let parts = payloads.chunks(QUESTIONS_MAX);
+        let answers =
+            parts.map_while(|part| self.exchange_all(Kind::AskBody, part, ANSWER_BYTES_MAX));
+        answers.flatten().map(unless_gone).collect()
+    }
+
     /// Returns what the host's flight recorder has, with the times of our clock. `None`: the host is lost, or has answered nonsense.
     pub(crate) fn recording(&self) -> Option<Recording> {
         let asked = recorder::now_ns();
@@ -95,14 +112,36 @@ impl Inspector {
     }
 
     fn exchange(&self, kind: Kind, payload: &[u8], bytes_max: u64) -> Option<(Answer, Vec<u8>)> {
+        unless_gone(self.exchange_all(kind, &[payload], bytes_max)?.pop()?)
+    }
+
+    fn exchange_all(
+        &self,
+        kind: Kind,
+        payloads: &[impl AsRef<[u8]>],
+        bytes_max: u64,
+    ) -> Option<Vec<(Answer, Vec<u8>)>> {
         let _rank = INSPECTOR.enter();
         let mut state = self.await_lane();
-        let State::Open(lane, request) = &mut *state else {
+        let State::Open(lane, last) = &mut *state else {
             return None;
         };
-        *request += 1;
-        match exchange(lane, *request, (kind, payload), bytes_max) {
-            Ok((answer, bytes)) => (answer.errno != libc::ESRCH).then_some((answer, bytes)),
+        let (sender, receiver, _) = &mut **lane;
+        let requests = *last + 1..=*last + payloads.len() as u64;
+        *last = *requests.end();
+        let sent = requests
+            .clone()
+            .zip(payloads)
+            .try_for_each(|(request, payload)| {
+                sender.begin().extend_from_slice(payload.as_ref());
+                sender.queue(kind, request)
+            });
+        let answers = requests.map(|request| receive(receiver, request, bytes_max));
+        match sent
+            .and_then(|()| sender.flush())
+            .and_then(|()| answers.collect())
+        {
+            Ok(answers) => Some(answers),
             Err(error) => {
                 tracing::debug!("ask about a body: {error}");
                 *state = State::Lost;
@@ -112,14 +151,15 @@ impl Inspector {
     }
 }
 
-fn exchange(
-    (sender, receiver, _): &mut (Sender, Receiver, Open),
+fn unless_gone(answer: (Answer, Vec<u8>)) -> Option<(Answer, Vec<u8>)> {
+    (answer.0.errno != libc::ESRCH).then_some(answer)
+}
+
+fn receive(
+    receiver: &mut Receiver,
     request: u64,
-    (kind, payload): (Kind, &[u8]),
     bytes_max: u64,
 ) -> Result<(Answer, Vec<u8>), LaneError> {
-    sender.begin().extend_from_slice(payload);
-    sender.send(kind, request)?;
     let frame = receiver.recv()?;
     if frame.kind != Kind::BodyAnswer || frame.request != request {
         return Err(LaneError::Refused("an answer to another question"));

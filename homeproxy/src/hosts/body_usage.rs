@@ -72,14 +72,8 @@ impl Bodies {
         }
         let (bodies, inspector) = (Arc::clone(self), Arc::clone(inspector));
         let started = sys::thread::spawn("body-usage", SMALL_STACK_BYTES, move || {
-            for pid in pids {
-                let usage = usage(&inspector, pid);
-                let mut state = lock(&bodies.state);
-                match usage {
-                    Some(usage) => drop(state.known.insert(pid, usage)),
-                    None => drop(state.known.remove(&pid)),
-                }
-            }
+            let known = usages(&inspector, &pids);
+            lock(&bodies.state).known = known;
             bodies.count_runnable(&inspector);
             bodies.finish();
         });
@@ -110,15 +104,17 @@ impl Bodies {
     }
 }
 
-fn usage(inspector: &Inspector, pid: i32) -> Option<Usage> {
-    let question = Question {
-        tid: pid,
+fn usages(inspector: &Inspector, pids: &[i32]) -> HashMap<i32, Usage> {
+    let question = |pid: &i32| Question {
+        tid: *pid,
         of_thread: false,
         file: BodyFile::Stat,
         doing: Doing::Text,
         position: 0,
         bytes: 0,
     };
-    let (_, text) = inspector.ask(&question, &[])?;
-    Usage::of(&String::from_utf8_lossy(&text))
+    let answers = inspector.ask_all(&Vec::from_iter(pids.iter().map(question)));
+    let all = pids.iter().zip(answers);
+    all.filter_map(|(pid, answer)| Some((*pid, Usage::of(&String::from_utf8_lossy(&answer?.1))?)))
+        .collect()
 }
