@@ -482,7 +482,9 @@ impl Feature for Placement {
         self.sample_due(core);
         self.take_steps(core);
         self.continue_moves(core);
-        self.fit_tokens();
+        if self.sampler.take_news() {
+            self.fit_tokens();
+        }
         if let Some(all) = &mut self.parallelism {
             all.answer_questions();
         }

@@ -9,7 +9,7 @@ use crate::tuning::{MEMORY_AMPLE, MEMORY_LASTS_SECONDS, MEMORY_RESERVE, PRESSURE
 /// Version of the datagrams between nodes.
 pub const VERSION: u16 = 2;
 /// Version of a runtime's setup and of images: nodes that differ in it exchange no processes.
-pub const JOBS_VERSION: u16 = 34;
+pub const JOBS_VERSION: u16 = 35;
 
 /// Largest number of cores and guests that a load vector may claim.
 const COUNT_MAX: u32 = 1 << 20;
@@ -116,6 +116,12 @@ impl Load {
     /// Processes of other nodes that want a core.
     pub fn runnable_guests(&self) -> f64 {
         (f64::from(self.runnable) - f64::from(self.runnable_own)).max(0.0)
+    }
+
+    /// Whether no process will have to leave the node soon.
+    pub fn is_calm(&self) -> bool {
+        let growth = f64::from(self.memory_growth).max(0.0) * MEMORY_LASTS_SECONDS;
+        !self.closed && self.memory_free as f64 - growth >= MEMORY_AMPLE * self.memory as f64
     }
 
     /// Memory in use, in bytes.

@@ -367,6 +367,12 @@ impl Slots {
         self.processes.get(&pid).is_some_and(|it| !it.has_executed)
     }
 
+    /// Whether process `pid` has children, and has done little else than to start them.
+    pub fn awaits_children(&self, pid: Pid) -> bool {
+        let waits = |it: &Process| it.living_children > 0 && !it.usage.may_compute();
+        self.processes.get(&pid).is_some_and(waits)
+    }
+
     /// Whether process `pid` waits for [`Step::Start`].
     pub fn is_waiting(&self, pid: Pid) -> bool {
         (self.processes.get(&pid)).is_some_and(|process| process.state == State::Waiting)

@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io::{self, PipeReader, PipeWriter, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::OpenOptionsExt;
+use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
@@ -14,10 +15,19 @@ use nix::mount::{MntFlags, MsFlags, umount2};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
+use nix::time::ClockId;
 use nix::unistd::{self, chdir};
 
 use crate::privileges;
 use crate::proc_text::stat::{self, Field};
+
+/// Returns the CPU time of process `pid`; zero if that has ended.
+pub fn cpu_time(pid: i32) -> Duration {
+    // The kernel's encoding of that clock. clock_getcpuclockid(3) returns the same, but makes a call to check it.
+    const SCHEDULER: i32 = 2;
+    let time = ClockId::from_raw(!pid << 3 | SCHEDULER).now();
+    time.map_or(Duration::ZERO, Duration::from)
+}
 
 /// Which side of a fork we are on.
 pub enum Side {

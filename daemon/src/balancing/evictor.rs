@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, mpsc};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use cluster::evictions::{Order, Resident};
@@ -28,6 +28,9 @@ const STEP: Duration = Duration::from_millis(500);
 const STEP_MAX: Duration = Duration::from_secs(10);
 /// That time is at least this multiple of the CPU time that jobs need for a look, so that looking takes little of a core.
 const STEP_OF_LOOK: u32 = 20;
+/// The same multiple, and its limit, while all nodes are [calm](cluster::load::Load::is_calm).
+const CALM_STEP_OF_LOOK: u32 = 200;
+const CALM_STEP_MAX: Duration = Duration::from_secs(5);
 /// Greatest age of this node's memory figures.
 const OWN_AGE: Duration = Duration::from_millis(300);
 
@@ -52,16 +55,24 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
     };
     let pace = Pace::new();
     loop {
-        let cost = evictor.step();
+        let (cost, looked) = (evictor.step(), Instant::now());
         thread::sleep(
             (cost * STEP_OF_LOOK)
                 .max(pace.pause(cost))
                 .clamp(STEP, STEP_MAX),
         );
+        while looked.elapsed() < CALM_STEP_MAX.min(cost * CALM_STEP_OF_LOOK) && evictor.is_calm() {
+            thread::sleep(STEP);
+        }
     }
 }
 
 impl Evictor {
+    fn is_calm(&self) -> bool {
+        let (others, own) = (offers::known(&self.daemon), offers::own(&self.daemon));
+        self.moves.under_way() == 0 && others.iter().chain(&own).all(|it| it.load.is_calm())
+    }
+
     /// Looks, and orders what is right. Returns what the look has cost.
     fn step(&mut self) -> Duration {
         while let Ok((pid, has_moved)) = self.landed.try_recv() {

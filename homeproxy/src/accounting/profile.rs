@@ -5,8 +5,6 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
 
-use nix::time::{ClockId, clock_getcpuclockid};
-use nix::unistd::Pid;
 use node::api::daemon::Cores;
 use node::api::job::HOME_NODE;
 use node::api::job_setup::Setup;
@@ -135,6 +133,5 @@ fn home_cores() -> f64 {
 /// Returns the CPU time of process `pid` on this node; 0 if it is gone. In ticks, as /proc has it, most
 /// programs of a script would use none.
 pub(crate) fn cpu_time_us(pid: i32) -> u64 {
-    let time = clock_getcpuclockid(Pid::from_raw(pid)).and_then(ClockId::now);
-    time.map_or(0, |time| std::time::Duration::from(time).as_micros() as u64)
+    sys::process::cpu_time(pid).as_micros() as u64
 }

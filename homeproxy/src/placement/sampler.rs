@@ -31,6 +31,8 @@ use crate::process::deputy::Deputy;
 /// A process is sampled again after a third of its age, but within these bounds.
 const INTERVAL_MIN: Duration = Duration::from_millis(15);
 const INTERVAL_MAX: Duration = Duration::from_millis(500);
+/// A process that waits for its children is sampled again after its age, and after this time at most. A wide build has hundreds.
+const WAITING_INTERVAL_MAX: Duration = Duration::from_secs(4);
 /// The lower bound in a job without slots, where no program waits for what a sample shows.
 const PLAIN_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// Age from which the figures of a host's guests are asked for. Mostly the node daemon's looks have renewed them before.
@@ -63,6 +65,8 @@ pub(crate) struct Sampler {
     /// Steps that have not been taken, and whether an event may have led to more.
     steps: Vec<Step>,
     has_changed: bool,
+    /// Whether steps have been planned since [`Sampler::take_news`].
+    has_news: bool,
     idle: IdleTime,
 }
 
@@ -96,6 +100,7 @@ impl Sampler {
             files: HashMap::new(),
             steps: Vec::new(),
             has_changed: false,
+            has_news: false,
             idle: IdleTime::default(),
         }
     }
@@ -116,6 +121,11 @@ impl Sampler {
     pub(super) fn report<T>(&mut self, report: impl FnOnce(&mut Slots, Duration) -> T) -> T {
         self.has_changed = true;
         report(&mut self.slots, self.began.elapsed())
+    }
+
+    /// Returns whether the slots may have changed since the last call.
+    pub(super) fn take_news(&mut self) -> bool {
+        std::mem::take(&mut self.has_news) || self.has_changed
     }
 
     pub(crate) fn offered(&mut self, offered: &Offered) {
@@ -231,7 +241,11 @@ impl Sampler {
     }
 
     pub(crate) fn ended(&mut self, pid: i32) {
+        let parent = self.slots.parent(pid);
         self.report(|slots, _| slots.ended(pid));
+        if let Some(parent) = parent {
+            self.plan_sample(parent, Instant::now());
+        }
         self.unwatch(pid);
     }
 
@@ -247,6 +261,7 @@ impl Sampler {
 
     pub(super) fn take_steps(&mut self, jobs: Option<&Parallelism>) -> Vec<Step> {
         if std::mem::take(&mut self.has_changed) {
+            self.has_news = true;
             let may_wait = |pid| jobs.is_some_and(|jobs| jobs.waits_for_room(pid));
             self.steps
                 .extend(self.slots.steps(may_wait, self.began.elapsed()));
@@ -282,10 +297,28 @@ impl Sampler {
             true => INTERVAL_MIN,
             false => PLAIN_INTERVAL_MIN,
         };
-        let usual = now + ((now - since) / 3).clamp(least, INTERVAL_MAX);
+        let interval = match returns.is_none() && self.slots.awaits_children(pid) {
+            true => (now - since).clamp(least, WAITING_INTERVAL_MAX),
+            false => ((now - since) / 3).clamp(least, INTERVAL_MAX),
+        };
+        let usual = on_grid(now, interval, self.began);
         returns
             .filter(|at| *at > now)
             .map_or(usual, |at| at.min(usual))
+    }
+
+    /// Plans the next sample of process `pid`, unless one is due sooner.
+    fn plan_sample(&mut self, pid: i32, now: Instant) {
+        let Some(watched) = self.watched.get(&pid) else {
+            return;
+        };
+        let (planned, due) = (watched.due, self.next_sample(pid, watched.since, now));
+        let due = match self.due.remove(&(planned, pid)) {
+            true => due.min(planned),
+            false => due,
+        };
+        self.watched.entry(pid).and_modify(|it| it.due = due);
+        self.due.insert((due, pid));
     }
 
     fn unwatch(&mut self, pid: i32) {
@@ -304,14 +337,7 @@ impl Sampler {
         let (now, mut pids) = (Instant::now(), Vec::new());
         while let Some(&(due, pid)) = self.due.first().filter(|(due, _)| *due <= now) {
             self.due.remove(&(due, pid));
-            if let Some(due) = self
-                .watched
-                .get(&pid)
-                .map(|it| self.next_sample(pid, it.since, now))
-            {
-                self.watched.entry(pid).and_modify(|it| it.due = due);
-                self.due.insert((due, pid));
-            }
+            self.plan_sample(pid, now);
             (self.sampled, self.has_changed) = (now, true);
             pids.push(pid);
         }
@@ -410,6 +436,14 @@ impl Sampler {
                 .map(|executable| (executable, MappedPaths::of(pid))),
         );
     }
+}
+
+/// Returns a time between half of the `interval` and all of it from `now`. Processes with similar intervals get the same, so that the
+/// tracer wakes once for all.
+fn on_grid(now: Instant, interval: Duration, origin: Instant) -> Instant {
+    let grid = 1 << (interval.as_micros() / 2).max(1).ilog2();
+    let beyond = (now + interval - origin).as_micros() % grid;
+    now + interval - Duration::from_micros(beyond as u64)
 }
 
 /// The program that process `pid` has executed.

@@ -8,8 +8,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use image::process_state::rlimits;
-use nix::time::{ClockId, clock_getcpuclockid};
-use nix::unistd::Pid;
+use nix::time::ClockId;
 
 use super::{Step, Tracer};
 use crate::process::kin;
@@ -21,10 +20,9 @@ const SHARE: u32 = 100;
 /// Most threads of a parent that are examined for each child.
 const THREADS_MAX: usize = 64;
 
-fn read(clock: nix::Result<ClockId>) -> Duration {
-    clock
-        .and_then(ClockId::now)
-        .map_or(Duration::ZERO, Duration::from)
+fn own_time() -> Duration {
+    let time = ClockId::CLOCK_THREAD_CPUTIME_ID.now();
+    time.map_or(Duration::ZERO, Duration::from)
 }
 
 impl Tracer {
@@ -37,15 +35,12 @@ impl Tracer {
 
     /// Observes the processes whose CPU time has changed since the sample `before`, and plans the next one.
     pub(super) fn sample(&mut self, before: &HashMap<i32, Duration>) {
-        let own_time = || read(Ok(ClockId::CLOCK_THREAD_CPUTIME_ID));
         let began = own_time();
         let at_home = self
             .processes
             .pids()
             .filter(|pid| self.deputy(*pid).is_none());
-        let now = HashMap::<_, _>::from_iter(
-            at_home.map(|pid| (pid, read(clock_getcpuclockid(Pid::from_raw(pid))))),
-        );
+        let now = HashMap::<_, _>::from_iter(at_home.map(|pid| (pid, sys::process::cpu_time(pid))));
         for (pid, used) in now
             .iter()
             .filter(|(pid, used)| before.get(pid) != Some(used))

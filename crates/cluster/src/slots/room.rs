@@ -45,15 +45,14 @@ impl Slots {
     /// `given` a number, only memory limits it, and only as it was measured.
     pub fn room(&self, given: Option<u32>, now: Duration) -> Option<u32> {
         let nodes = &self.nodes;
-        let workers = self
-            .processes
-            .values()
-            .filter(|it| it.command.is_some() && (it.reserved > 0 || it.computes()));
+        let works = |it: &&Process| it.command.is_some() && (it.reserved > 0 || it.computes());
+        let workers = Vec::from_iter(self.processes.values().filter(works));
+        let workers = workers.iter().copied();
         let living = workers
             .clone()
             .map(|it| it.expected_memory() as f64)
             .sum::<f64>()
-            / workers.clone().count().max(1) as f64;
+            / workers.len().max(1) as f64;
         let ended = self
             .command_bytes
             .or(given.is_none().then_some(ASSUMED_BYTES));
