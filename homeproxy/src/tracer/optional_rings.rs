@@ -31,6 +31,19 @@ impl PlainLoops {
             .entry(executable.unwrap_or_default())
             .or_insert(Some(0))
     }
+
+    fn add_loop(&mut self, tid: i32) {
+        let loops = self.of(tid);
+        *loops = loops.map(|loops| loops.saturating_add(1));
+    }
+
+    fn add_ring(&mut self, tid: i32) {
+        *self.of(tid) = None;
+    }
+
+    fn may_want_ring(&mut self, tid: i32) -> bool {
+        self.of(tid).is_none_or(|loops| loops < PLAIN_LOOPS_MAX)
+    }
 }
 
 impl Tracer {
@@ -38,10 +51,7 @@ impl Tracer {
     pub(super) fn watch_for_rings(&mut self, tid: i32, pid: i32) {
         if self.job.setup.kept != Kept::Home
             && self.job.debuggers.has_libuv(pid)
-            && self
-                .plain_loops
-                .of(pid)
-                .is_none_or(|loops| loops < PLAIN_LOOPS_MAX)
+            && self.plain_loops.may_want_ring(pid)
         {
             self.watch_next(
                 tid,
@@ -57,8 +67,7 @@ impl Tracer {
     /// Has the call fail before which thread `tid` is stopped, if that asks for such a ring. Returns whether it does.
     pub(super) fn refuse_optional_ring(&mut self, tid: i32, regs: Registers) -> Result<bool> {
         if regs.orig_rax as i64 == libc::SYS_epoll_create1 && self.job.debuggers.has_libuv(tid) {
-            let loops = self.plain_loops.of(tid);
-            *loops = loops.map(|loops| loops.saturating_add(1));
+            self.plain_loops.add_loop(tid);
         }
         let mappings = || std::fs::read(format!("/proc/{tid}/maps")).ok();
         if regs.orig_rax as i64 != libc::SYS_io_uring_setup
@@ -67,7 +76,7 @@ impl Tracer {
         {
             return Ok(false);
         }
-        *self.plain_loops.of(tid) = None;
+        self.plain_loops.add_ring(tid);
         self.watch_next(tid, NEXT_RING_CALLS);
         self.fail_call(tid, regs, optional_ring::REFUSED)?;
         Ok(true)
@@ -80,4 +89,25 @@ impl Tracer {
             tracee.watched = Some(Watched { stops_left });
         }
     }
+}
+
+#[test]
+fn an_executable_is_watched_for_good_only_if_it_has_asked_for_a_ring() {
+    let own = std::process::id().cast_signed();
+    let watched_loops = |has_ring| {
+        let mut all = PlainLoops::default();
+        let is_watched = |_: &i32| {
+            let is_watched = all.may_want_ring(own);
+            all.add_loop(own);
+            if has_ring {
+                all.add_ring(own);
+            }
+            is_watched
+        };
+        (0..300).filter(is_watched).count()
+    };
+    assert_eq!(
+        [false, true].map(watched_loops),
+        [PLAIN_LOOPS_MAX.into(), 300]
+    );
 }
