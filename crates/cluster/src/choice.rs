@@ -256,14 +256,18 @@ fn soonest(request: &Request<'_>, nodes: &Nodes, mut figures: Figures, now: Dura
     }
 }
 
-/// Whether the `moves` of one pool save more time than they take. Each also waits for the memory of those before it.
-pub(crate) fn pay<'a>(moves: impl Iterator<Item = &'a Figures>) -> bool {
-    let (mut saved, mut queued) = (0.0, 0.0);
-    for figures in moves {
+/// Returns how many of the first `moves` of one pool, at most, save more time together than they take. Each also waits for the
+/// memory of those before it.
+pub(crate) fn paying<'a>(moves: impl Iterator<Item = &'a Figures>) -> usize {
+    let (mut saved, mut queued, mut paying) = (0.0, 0.0, 0);
+    for (count, figures) in (1..).zip(moves) {
         saved += figures.saved - figures.moving - queued;
         queued += figures.sending;
+        if saved > 0.0 {
+            paying = count;
+        }
     }
-    saved > 0.0
+    paying
 }
 
 /// Returns the nodes that a pool with shared memory keeps of those in its `plan`, given that `isolated` ones can have only all of it.

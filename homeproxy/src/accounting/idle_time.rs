@@ -45,7 +45,7 @@ impl Cause {
             Cause::HomeIsBusy => "home is the bottleneck: start the job on a machine with more cores",
             Cause::HostsAreBusy => "the hosts were busy with other work: `mosctl nodes` shows their load",
             Cause::Distance(ms) => {
-                return format!("a round trip to the hosts takes {ms} ms, too long for this job: use nearer hosts, or run it there by ssh");
+                return format!("a round trip to the hosts takes {ms} ms, too long for processes that make many calls or end soon: use nearer hosts, or run it there by ssh");
             }
             Cause::Stays(program, why) => return format!("{program} cannot leave home: {why}"),
             Cause::Number(tool) => return format!("too few workers, as {tool} was given a worker count: leave that out"),

@@ -94,7 +94,7 @@ fn decide(change: impl FnOnce(&mut Case)) -> (NodeId, Why) {
         pool: none,
     };
     match choose(&request, &nodes, Duration::ZERO) {
-        it if it.node != here && request.is_running() && !pay([&it.figures].into_iter()) => {
+        it if it.node != here && request.is_running() && paying([&it.figures].into_iter()) == 0 => {
             (here, Why::Short)
         }
         it => (it.node, it.why),

@@ -247,16 +247,17 @@ impl Slots {
             || processes().any(|(_, it)| self.proved(it).is_some());
         // A guest that only waits for home uses no CPU time.
         let has_shown = has_shown || plan.iter().any(|(_, it)| it.why == Why::Forwarding);
-        if !has_shown
-            || !choice::pay(
-                plan.iter()
-                    .filter(|(_, it)| is_optional(it))
-                    .map(|(_, it)| &it.figures),
-            )
+        let optional = plan.iter().filter(|(_, it)| is_optional(it));
+        let going = match has_shown {
+            true => choice::paying(optional.map(|(_, it)| &it.figures)),
+            false => 0,
+        };
+        for (_, decision) in plan
+            .iter_mut()
+            .filter(|(_, it)| is_optional(it))
+            .skip(going)
         {
-            for (_, decision) in plan.iter_mut().filter(|(_, it)| is_optional(it)) {
-                (decision.node, decision.why) = (here, Why::Short);
-            }
+            (decision.node, decision.why) = (here, Why::Short);
         }
         plan
     }

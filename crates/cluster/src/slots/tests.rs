@@ -264,6 +264,21 @@ fn a_host_needs_the_memory_that_siblings_share_only_once() {
 }
 
 #[test]
+fn some_workers_leave_if_the_link_is_too_slow_for_all() {
+    let mut offers = offers(2, Link::new(1.0, 80.0));
+    offers[1].load.cores = 16;
+    let mut job = Job::new(&offers, false);
+    (2..10).for_each(|pid| job.0.forked(pid, DRIVER));
+    let usage = Usage {
+        memory: 40 << 20,
+        ..computed(1.0)
+    };
+    (2..10).for_each(|pid| job.0.sampled(pid, usage, || true, NOW));
+    let leaving = job.moves_at(NOW).len();
+    assert!((1..7).contains(&leaving), "{leaving}");
+}
+
+#[test]
 fn workers_that_sleep_keep_their_slots_from_each_other() {
     let mut job = Job::on(4);
     for pid in 2..6 {
