@@ -22,6 +22,8 @@ const RECORDING_BYTES_MAX: u64 = 16 << 20;
 
 /// Most questions that are sent before their answers are read. They fit the smallest buffer of a socket.
 const QUESTIONS_MAX: usize = 128;
+/// Most bytes of each of their answers, all of which are kept at once. A line of proc_pid_stat(5) has about 1 KiB at most.
+const SHORT_BYTES_MAX: u64 = 4096;
 
 /// The lane to a host, once it is there.
 #[derive(Default)]
@@ -79,7 +81,7 @@ impl Inspector {
         self.exchange(Kind::AskBody, &payload, bytes_max)
     }
 
-    /// As [`ask`](Self::ask) for `questions` that only read, in few round trips. The list is short if the host is lost.
+    /// As [`ask`](Self::ask) for `questions` with short answers, in few round trips. The list is short if the host is lost.
     pub(crate) fn ask_all(&self, questions: &[Question]) -> Vec<Option<(Answer, Vec<u8>)>> {
         let encode = |question: &Question| {
             let mut payload = Vec::new();
@@ -89,7 +91,7 @@ impl Inspector {
         let payloads = Vec::from_iter(questions.iter().map(encode));
         let parts = payloads.chunks(QUESTIONS_MAX);
         let answers =
-            parts.map_while(|part| self.exchange_all(Kind::AskBody, part, ANSWER_BYTES_MAX));
+            parts.map_while(|part| self.exchange_all(Kind::AskBody, part, SHORT_BYTES_MAX));
         answers.flatten().map(unless_gone).collect()
     }
 
