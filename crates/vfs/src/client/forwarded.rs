@@ -11,7 +11,7 @@ use super::writes::{Credit, Stream};
 use super::written::{Exclusive, Refresh};
 use super::{Caller, Client, Shared, TableId};
 use crate::call::{Call, Command};
-use crate::messages::{self, Ask, Granted, Locks, Opened, Preview};
+use crate::messages::{self, Ask, Granted, Locks, Opened, Preview, Probe};
 
 /// Most descriptors of overlapping calls that are told apart.
 const NAMED_MAX: usize = 16;
@@ -398,9 +398,11 @@ impl Client {
                 if granted.view.is_some() && !call.overlaps.view {
                     table.view = granted.view;
                 }
-                if call.meanwhile.are_older(granted.made, table.replies)
-                    && !call.overlaps.descriptors
-                {
+                if call.meanwhile.are_older(granted.made, table.replies) {
+                    granted.sample.retain(|answer| {
+                        !call.overlaps.descriptors
+                            || !matches!(answer.probe, Probe::Terminal(_) | Probe::Flags(_))
+                    });
                     table.set_sample(caller, granted.sample);
                 } else if let Some(file) = &mut granted.file {
                     // Another reply may have told of a later state.
