@@ -77,6 +77,12 @@ pub(crate) fn advice(figures: &Figures) -> Option<String> {
         {
             figures.distance.as_ref().or(cause)
         }
+        // A worker that waits for home does not count as one that computes.
+        Some(Cause::SerialPhases)
+            if waits_for_calls(figures) && figures.waited().distance_us > figures.away_us() =>
+        {
+            figures.distance.as_ref().or(cause)
+        }
         cause => cause,
     };
     let for_cause = |cause: &Cause| match cause {
@@ -243,6 +249,16 @@ mod tests {
         };
         assert!(far("getpriority").starts_with("a round trip to the hosts takes 10 ms"));
         assert!(far(FILE_COPY).starts_with("first run"));
+    }
+
+    #[test]
+    fn workers_that_mostly_wait_are_not_taken_for_a_serial_phase() {
+        let after = |seconds| {
+            with("flock", seconds, |f| {
+                (f.idle_cause, f.distance) = (Some(Cause::SerialPhases), Some(Cause::Distance(10)))
+            })
+        };
+        assert!(after(12).starts_with("each lock") && after(3).contains("serial phases"));
     }
 
     #[test]

@@ -23,12 +23,15 @@ const LINES_MAX: usize = 1000;
 const LAST_LINES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Tells the user of a job what becomes of it, if that was asked for.
-pub(crate) struct Narrator(Option<Writer>);
+#[derive(Default)]
+pub(crate) struct Narrator {
+    writer: Option<Writer>,
+    /// Why processes are about to move, by pid; `None` stands for all.
+    reasons: Mutex<HashMap<Option<i32>, String>>,
+}
 
 struct Writer {
     is_verbose: bool,
-    /// Why processes are about to move, by pid; `None` stands for all.
-    reasons: Mutex<HashMap<Option<i32>, String>>,
     /// Whether lines keep the figures behind a decision.
     has_figures: bool,
     /// Whether the command is process 1. Its end kills the home proxy at once, so a line cannot be written later.
@@ -59,11 +62,11 @@ impl Narrator {
             && setup.cluster.is_none()
             && setup.checkpoint.is_none()
         {
-            return Narrator(None);
+            return Narrator::default();
         }
         // Take it before the command runs, which may replace or close it.
         let Ok(stderr) = user_message::standard_error(setup.target) else {
-            return Narrator(None);
+            return Narrator::default();
         };
         let (lines, words) = sync_channel(LINES_MAX);
         let (writing, written) = mpsc::channel();
@@ -75,19 +78,22 @@ impl Narrator {
             words.into_iter().for_each(drop);
         });
         let written = Mutex::new(written);
-        Narrator(started.ok().map(|_| Writer {
+        let writer = started.ok().map(|_| Writer {
             is_verbose: setup.verbose,
-            reasons: Mutex::default(),
             has_figures: setup.figures,
             is_urgent: setup.target == 1,
             lines,
             written,
-        }))
+        });
+        Narrator {
+            writer,
+            ..Narrator::default()
+        }
     }
 
     /// Says a line soon.
     pub(crate) fn say(&self, line: impl FnOnce() -> String) {
-        if let Some(writer) = self.0.as_ref().filter(|writer| writer.is_verbose) {
+        if let Some(writer) = self.writer.as_ref().filter(|writer| writer.is_verbose) {
             let line = shown(&line(), writer.has_figures);
             let (writing, written) = mpsc::channel();
             // Both fail if the reader is too slow.
@@ -99,14 +105,14 @@ impl Narrator {
 
     /// Shows what the job waits for, unless the reader is too slow.
     pub(crate) fn show(&self, line: String) {
-        self.0
+        self.writer
             .iter()
             .for_each(|writer| _ = writer.lines.try_send(Word::Progress(line.clone())));
     }
 
     /// Says a line without `--verbose`, too, unless the reader is too slow.
     pub(crate) fn warn(&self, line: &str) {
-        self.0
+        self.writer
             .iter()
             .for_each(|writer| _ = writer.lines.try_send(Word::Warning(job::shown(line))));
     }
@@ -122,22 +128,21 @@ impl Narrator {
 
     /// Sets or removes the reason for the next move of a process, or of all.
     pub(crate) fn set_reason(&self, pid: Option<i32>, why: Option<&str>) {
-        let Some(writer) = &self.0 else { return };
         match why {
-            Some(why) => lock(&writer.reasons).insert(pid, why.to_owned()),
-            None => lock(&writer.reasons).remove(&pid),
+            Some(why) => lock(&self.reasons).insert(pid, why.to_owned()),
+            None => lock(&self.reasons).remove(&pid),
         };
+    }
+
+    /// Returns the reason for the present move of a process.
+    pub(crate) fn reason(&self, pid: i32) -> Option<String> {
+        let reasons = lock(&self.reasons);
+        reasons.get(&Some(pid)).or(reasons.get(&None)).cloned()
     }
 
     /// Says that a process has moved between two nodes.
     pub(crate) fn say_moved(&self, pid: i32, from: &str, to: &str) {
-        let Some(writer) = &self.0 else { return };
-        let reasons = lock(&writer.reasons);
-        let why = reasons
-            .get(&Some(pid))
-            .or(reasons.get(&None))
-            .map(|why| format!(": {why}"));
-        drop(reasons);
+        let why = self.reason(pid).map(|why| format!(": {why}"));
         self.say_of(pid, || {
             format!("moved {from} → {to}{}", why.unwrap_or_default())
         });
@@ -145,7 +150,7 @@ impl Narrator {
 
     /// Says the last lines. Returns when they are written, or the reader is too slow.
     pub(crate) fn conclude(&self, lines: Vec<String>) {
-        if let Some(writer) = self.0.as_ref().filter(|_| !lines.is_empty())
+        if let Some(writer) = self.writer.as_ref().filter(|_| !lines.is_empty())
             && writer.lines.try_send(Word::Last(lines)).is_ok()
         {
             let _ = lock(&writer.written).recv_timeout(LAST_LINES_TIMEOUT);
@@ -154,7 +159,7 @@ impl Narrator {
 
     /// The command has ended: the lines so far are the last.
     pub(crate) fn command_over(&self) {
-        if let Some(writer) = &self.0 {
+        if let Some(writer) = &self.writer {
             let _ = writer.lines.try_send(Word::Over);
         }
     }
@@ -163,7 +168,7 @@ impl Narrator {
     pub(crate) fn finish(&self) {
         // A command that something else traces may go on.
         self.command_over();
-        if let Some(writer) = &self.0 {
+        if let Some(writer) = &self.writer {
             let _ = lock(&writer.written).recv_timeout(LAST_LINES_TIMEOUT);
         }
     }

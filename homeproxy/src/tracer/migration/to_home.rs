@@ -374,10 +374,12 @@ impl Tracer {
             self.job
                 .announce_move(pid, node::api::job::HOME_NODE, forced);
         }
+        let chosen = self.job.narrator.reason(pid).map(Reason::Chosen);
+        let chosen = chosen.filter(|_| recall.purpose.reason == Reason::Asked);
         self.job.journal.record(
             pid,
             Fact::CameHome {
-                reason: &recall.purpose.reason,
+                reason: chosen.as_ref().unwrap_or(&recall.purpose.reason),
                 page_bytes,
                 since: recall.asked,
             },
