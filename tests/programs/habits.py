@@ -1,5 +1,5 @@
 """Habits of compilers, runtimes and test runners. Each function checks its results; the test counts its round trips."""
-import contextlib, ctypes, fcntl, mmap, os, resource, select, subprocess, sys, tempfile, threading, time, zlib
+import contextlib, ctypes, fcntl, mmap, os, resource, select, signal, subprocess, sys, tempfile, threading, time, zlib
 
 TIMES = 200
 
@@ -181,6 +181,35 @@ def own_times():
     last = os.times()
     time.sleep(0.2)
     assert os.times().elapsed > last.elapsed + 0.15
+
+
+def polled_children():
+    """As a pool does before it starts each worker. A child has ended as soon as its parent can know that."""
+    ended, children = [], []
+    signal.signal(signal.SIGCHLD, lambda *_: ended.append(1))
+    running = lambda: [pid for pid in children if os.waitpid(pid, os.WNOHANG) == (0, 0)]
+    for _ in range(64):
+        assert running() == children
+        children.append(os.fork() or signal.pause())
+    # By a signal that arrives between two polls, and by a call.
+    os.kill(children[-1], signal.SIGKILL)
+    while not ended and os.waitpid(children[0], os.WNOHANG) == (0, 0):
+        pass
+    assert os.waitpid(children[-1], os.WNOHANG) == (children.pop(), signal.SIGKILL)
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    assert running() == children
+    os.kill(children[-1], signal.SIGKILL)
+    os.waitid(os.P_PID, children[-1], os.WEXITED | os.WNOWAIT)
+    assert running() == children[:-1]
+    # By waiting long enough. That child is gone afterwards.
+    os.kill(children[0], signal.SIGKILL)
+    while os.waitpid(children[0], os.WNOHANG) == (0, 0):
+        pass
+    for pid in children[0], children[-1], os.getppid():
+        with contextlib.suppress(ChildProcessError):
+            assert not os.waitpid(pid, os.WNOHANG)
+    for pid in children[1:-1]:
+        os.kill(pid, signal.SIGKILL)
 
 
 def own_resources():

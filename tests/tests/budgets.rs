@@ -42,7 +42,7 @@ fn cost(cluster: &Cluster, job: &str) -> Cost {
 }
 
 /// Each habit, with the most round trips that it may take.
-const HABITS: [(&str, u64); 20] = [
+const HABITS: [(&str, u64); 21] = [
     ("capture", 260),
     ("capture_after_fork", 500),
     ("discarded", 30),
@@ -59,6 +59,7 @@ const HABITS: [(&str, u64); 20] = [
     ("fresh_directories", 140),
     ("own_mappings", 80),
     ("own_times", 70),
+    ("polled_children", 300),
     ("own_resources", 190),
     ("resources_beside_a_mapping", 110),
     ("stream", 260),

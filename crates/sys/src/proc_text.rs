@@ -49,6 +49,19 @@ pub fn processes() -> impl Iterator<Item = i32> {
     numbers_in("/proc".into()).into_iter().flatten()
 }
 
+/// Returns the pids of the children of all threads of process `pid`.
+///
+/// # Errors
+/// The process is gone, or one of its threads has just ended.
+pub fn children(pid: i32) -> io::Result<Vec<i32>> {
+    let mut all = Vec::new();
+    for tid in numbers_in(format!("/proc/{pid}/task"))? {
+        let listed = read(format!("/proc/{pid}/task/{tid}/children"))?;
+        all.extend(listed.split_whitespace().flat_map(str::parse::<i32>));
+    }
+    Ok(all)
+}
+
 /// Returns the numbers of the descriptors of process `pid`.
 ///
 /// # Errors

@@ -111,6 +111,7 @@ impl Row {
         let is_about_itself = match self.name {
             "fcntl" | "ioctl" => self.effect_of(args) == Effect::Inspects,
             "close" | "rt_sigaction" | "uname" => true,
+            "wait4" => false,
             _ => matches!(self.needs, Some(Needs::View | Needs::Sample)),
         };
         !is_about_itself

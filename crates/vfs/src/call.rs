@@ -155,6 +155,11 @@ impl Call {
                 (libc::SYS_getrusage, [who, at, ..]) if who as i32 == libc::RUSAGE_CHILDREN => {
                     Some((Call::Probe(Probe::Children, u64::MAX), at))
                 }
+                (libc::SYS_wait4, [pid, at, options, ..])
+                    if pid as i32 > 0 && options as i32 == libc::WNOHANG =>
+                {
+                    Some((Call::Probe(Probe::Child(pid as i32), u64::MAX), at))
+                }
                 (libc::SYS_times, [at, ..]) => Some((Call::Probe(Probe::Times, u64::MAX), at)),
                 (libc::SYS_getrlimit, [resource, at, ..])
                 | (libc::SYS_prlimit64, [0, resource, 0, at @ (1..), ..]) => {

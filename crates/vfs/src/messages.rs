@@ -250,6 +250,8 @@ pub struct Ask {
     pub descriptors: bool,
     /// The answers to all [`Probe`]s.
     pub sample: bool,
+    /// With those, also the answers about each of its children.
+    pub children: bool,
     /// An [`OpenFile`].
     pub file: Option<AskFile>,
     /// The same, also about the thread that the call makes.
@@ -341,6 +343,8 @@ pub enum Probe {
     Affinity(i32),
     /// The same into one word, which fails on a machine with more processors.
     AffinityWord(i32),
+    /// wait4(2) with `WNOHANG` for this child. A sample has it only if the child has not ended.
+    Child(i32),
 }
 
 /// The answer to such a call.

@@ -99,16 +99,6 @@ impl Outer {
     }
 }
 
-/// Pids of the children of process `pid`.
-pub(super) fn children(pid: i32) -> io::Result<Vec<i32>> {
-    let mut all = Vec::new();
-    for task in fs::read_dir(format!("/proc/{pid}/task"))? {
-        let listed = sys::proc_text::read(task?.path().join("children"))?;
-        all.extend(listed.split_whitespace().flat_map(str::parse::<i32>));
-    }
-    Ok(all)
-}
-
 /// Returns the credentials of process `pid`, if a restart has to set them: root's job may give up some.
 ///
 /// # Errors

@@ -55,7 +55,7 @@ impl Origin {
                 .map(|entry| as_path(&entry.path).to_owned())
                 .collect(),
             descriptors: inherited.map(held).collect(),
-            children: super::home_state::children(pid).unwrap_or_default(),
+            children: sys::proc_text::children(pid).unwrap_or_default(),
             group: stat.group,
             session: stat.session,
         }

@@ -218,7 +218,7 @@ impl Taking<'_> {
     }
 
     fn add_zombies(&mut self, parent: i32) -> anyhow::Result<()> {
-        for child in home_state::children(parent)? {
+        for child in sys::proc_text::children(parent)? {
             if self.members.stopped.contains_key(&child)
                 || self.sources.origin.children.contains(&child)
             {

@@ -78,8 +78,8 @@ pub(crate) fn grant(
         file: ask.file.and_then(file),
         attrs: ask.attrs.into_iter().map_while(attrs).collect(),
         sample: match i32::try_from(result) {
-            Ok(tid @ 1..) if ask.newborn => sample::take(job, thread, mailbox, Some(tid)),
-            _ if ask.sample => sample::take(job, thread, mailbox, None),
+            Ok(tid @ 1..) if ask.newborn => sample::take(job, thread, mailbox, Some(tid), false),
+            _ if ask.sample => sample::take(job, thread, mailbox, None, ask.children),
             _ => Vec::new(),
         },
         seen: deputy.host.outbox.last(),

@@ -35,7 +35,7 @@ pub(super) const ROWS: &[Row] = &[
         // The status is written before the resources, which may have nowhere to go.
         &[Int32, InOutAny(bytes(4)), Int32, InOut(bytes(144))],
         CHILDS_RESOURCES,
-    ).replays(Replay::Takes),
+    ).needs(Needs::Sample).replays(Replay::Takes),
     home(97, "getrlimit", &[Int32, Out(bytes(16))], "").needs(Needs::Sample).replays(Replay::Looks),
     go_home(101, "ptrace", &[Int, Int, Addr, Addr], TRACED),
     home(102, "getuid", &[], "").needs(Needs::View).replays(Replay::Looks),

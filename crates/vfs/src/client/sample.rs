@@ -1,5 +1,5 @@
-//! Answers that nothing at home can be watched for: resource limits, affinity, sysinfo(2), the CPU time of children, and the flags and
-//! terminals of the standard streams. Most programs ask for some of them when they start, and many runtimes again and again.
+//! Answers that nothing at home can be watched for: resource limits, affinity, sysinfo(2), the CPU time of children, which of them
+//! still run, and the flags and terminals of the standard streams. Most programs ask for some of them when they start, and many runtimes again and again.
 //!
 //! A sample is what the program would have got by asking a moment earlier. It ends before the program can have learned
 //! of a change: with the next reply or signal to any of its threads. A process with shared memory can learn what any guest of its
@@ -81,7 +81,7 @@ impl Meanwhile {
 
 fn term(probe: Probe) -> Duration {
     match probe {
-        Probe::System | Probe::Terminal(_) | Probe::Flags(_) => SHORT_TERM,
+        Probe::System | Probe::Terminal(_) | Probe::Flags(_) | Probe::Child(_) => SHORT_TERM,
         Probe::Limit(_) | Probe::Affinity(_) | Probe::AffinityWord(_) => LONG_TERM,
         // Only the process's own waits add to the time of its children.
         Probe::Children | Probe::Times => LONG_TERM,
@@ -131,9 +131,12 @@ impl FdTable {
         let Some((answer, taken)) =
             sample.and_then(|of| Some((of.answers.iter().find(fits)?, of.taken)))
         else {
-            let has_none = sample.is_none() || probe == Probe::Times;
+            // A pool polls all of its workers, one after the other.
+            let children = matches!(probe, Probe::Child(_));
+            let has_none = sample.is_none() || probe == Probe::Times || children;
             return Err(Ask {
                 sample: has_none && now.is_some(),
+                children,
                 ..Ask::default()
             });
         };
