@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures all figures of docs/performance.md. Needs root, two cores, an idle machine and about three hours.
+# Measures all figures of docs/reference/performance.md. Needs root, two cores, an idle machine and about three hours.
 #
 #   all.sh [SECTION]...    real alone server width census two home guest options moves calls
 set -euo pipefail

@@ -5,7 +5,7 @@
 #   kubectl exec -it daemonset/homenode -- mosexec -j make
 #
 # The image is that of the script `image`, with the programs that you run: import it on each machine, or name your registry
-# below. docs/sites.md says what the machines need.
+# below. docs/reference/sites.md says what the machines need.
 apiVersion: v1
 kind: Service
 metadata:

@@ -366,7 +366,7 @@ mod tests {
 
     #[test]
     fn the_documentation_shows_all_keys_with_their_defaults() {
-        let page = include_str!("../../docs/configuration.md");
+        let page = include_str!("../../docs/reference/configuration.md");
         let shown = examples::ALL;
         assert!(
             page.contains(&format!("```toml\n{shown}```")),

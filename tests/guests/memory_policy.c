@@ -137,7 +137,7 @@ static void home_node(void)
     FAILS(syscall(SYS_set_mempolicy_home_node, mapped + 1, PAGE, 0, 0), EINVAL);
 }
 
-/* After a move home the first of the three pages may still be in transit: docs/differences.md. */
+/* After a move home the first of the three pages may still be in transit: docs/reference/differences.md. */
 static void move_written(pid_t pid, void **where, int *to, int *status, int flags)
 {
     int tries = 0;

@@ -22,7 +22,7 @@ fn fixed_seeds() {
 
 #[test]
 fn campaign_more_seeds() {
-    /// It comes home, where the end of a child has a sleep write the time that is left: docs/differences.md.
+    /// It comes home, where the end of a child has a sleep write the time that is left: docs/reference/differences.md.
     const KNOWN: u64 = 807;
     /// It waits for any of two ended children. Their order depends on when the kernel takes one from an ended thread.
     const RACY: u64 = 1361;

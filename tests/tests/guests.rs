@@ -18,7 +18,7 @@ fn run(way: Way, name: &str) {
     check(way, &case);
 }
 
-/// A module with a test of each program in one way. Those behind the semicolon meet a difference that docs/differences.md names.
+/// A module with a test of each program in one way. Those behind the semicolon meet a difference that docs/reference/differences.md names.
 macro_rules! in_way {
     ($module:ident, $way:ident: $($name:ident)*; $($differs:ident)*) => {
         mod $module {

@@ -294,7 +294,7 @@ fn a_guest_above_the_jobs_memory_is_explained() {
 #[test]
 fn the_recipe_for_checkpoints_works_as_printed() {
     let Some(slurm) = Slurm::start() else { return };
-    let page = include_str!("../../docs/sites.md");
+    let page = include_str!("../../docs/reference/sites.md");
     let recipe = Vec::from_iter(
         page.lines()
             .filter(|line| line.starts_with("sbatch") && line.contains("checkpoint")),

@@ -1,4 +1,4 @@
-//! The rolling upgrade of docs/cluster.md, from the last release to this build.
+//! The rolling upgrade of docs/reference/cluster.md, from the last release to this build.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The simulator against measurement. `measured.json` is output of `homenode-bench-real`; docs/simulation.md has the commands.
+//! The simulator against measurement. `measured.json` is output of `homenode-bench-real`; docs/design/simulation.md has the commands.
 
 use cluster::link::{Link, Traffic};
 use cluster::sim::check::predicted_seconds;

@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn the_manual_explains_every_word() {
-        let page = include_str!("../../../docs/usage.md");
+        let page = include_str!("../../../docs/reference/commands.md");
         for word in table::WORDS.iter().filter_map(|of| of.strip_prefix('"')) {
             let word = word.trim_end_matches('"');
             assert!(page.contains(&format!("`{word}`")), "{word}");

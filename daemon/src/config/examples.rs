@@ -2,7 +2,7 @@
 
 use toml::de::Error;
 
-/// All settings with their defaults, as `docs/configuration.md` shows them. What has none begins with `#`.
+/// All settings with their defaults, as `docs/reference/configuration.md` shows them. What has none begins with `#`.
 pub(super) const ALL: &str = include_str!("example.toml");
 
 /// An error in this text, with an example of what the line may have been meant to be.

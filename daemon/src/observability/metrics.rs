@@ -506,7 +506,7 @@ mod tests {
             _ => format!("homenode_{}", figure.name),
         };
         let names: BTreeSet<String> = FIGURES.iter().map(name).collect();
-        let dashboard = include_str!("../../../docs/grafana.json");
+        let dashboard = include_str!("../../../docs/reference/grafana.json");
         let dashboard: serde_json::Value = serde_json::from_str(dashboard).unwrap();
         let text = dashboard.to_string();
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');

@@ -15,7 +15,7 @@ pub(crate) const PLAYGROUND: u64 = 0x3000_0000;
 pub(crate) const PLAYGROUND_PAGES: u64 = 32;
 
 /// Pointers that do not lead as far as they should. Of what a stream moves some is moved then, where
-/// natively pipes and sockets move nothing: docs/syscalls.md names that.
+/// natively pipes and sockets move nothing: docs/reference/syscalls.md names that.
 pub(crate) const SHORT: &[u64] = &[
     READ_ONLY - 5,
     READ_ONLY - 16,

@@ -90,15 +90,15 @@ macro_rules! run {
 
 run! {
     readme: "README.md"
-    balancing: "docs/balancing.md"
-    checkpoints: "docs/checkpoints.md"
-    cluster: "docs/cluster.md"
+    balancing: "docs/reference/balancing.md"
+    checkpoints: "docs/reference/checkpoints.md"
+    cluster: "docs/reference/cluster.md"
     guide: "docs/guide.md"
-    parallel: "docs/parallel.md"
-    security: "docs/security.md"
-    ssh: "docs/ssh.md"
-    surviving: "docs/surviving.md"
-    usage: "docs/usage.md"
+    parallel: "docs/reference/parallel.md"
+    security: "docs/reference/security.md"
+    ssh: "docs/reference/ssh.md"
+    surviving: "docs/reference/surviving.md"
+    usage: "docs/reference/commands.md"
 }
 
 /// Programs in commands that `./test.sh` does not install.
@@ -111,7 +111,7 @@ fn optional_programs() {
         eprintln!("NOT RUN: {name} is not installed");
     }
     if !installed.is_empty() {
-        run_commands("docs/parallel.md", &installed);
+        run_commands("docs/reference/parallel.md", &installed);
     }
 }
 
@@ -119,9 +119,9 @@ fn is_run(line: &str) -> bool {
     !NOT_RUN.iter().any(|(start, _)| line.starts_with(start))
 }
 
-/// Makes nodes alpha and beta a cluster, as `docs/cluster.md` shows it.
+/// Makes nodes alpha and beta a cluster, as `docs/reference/cluster.md` shows it.
 fn make_cluster(session: &mut Session) {
-    let all = Page::read("docs/cluster.md").commands();
+    let all = Page::read("docs/reference/cluster.md").commands();
     let is_last = |line: &str| line.starts_with("mosctl nodes");
     let until = all.iter().position(|command| is_last(&command.line));
     let until = until.expect("the page shows the cluster that it has made");
@@ -302,7 +302,7 @@ fn options_in_the_text_exist() {
         .collect();
     for page in pages()
         .iter()
-        .filter(|page| page.name != "docs/syscalls.md")
+        .filter(|page| page.name != "docs/reference/syscalls.md")
     {
         let named: BTreeSet<String> = page.code().into_iter().flat_map(options).collect();
         let unknown: Vec<_> = named.difference(&known).collect();
@@ -320,7 +320,7 @@ fn options_in_the_text_exist() {
 
 #[test]
 fn every_option_is_documented() {
-    let pages = ["docs/usage.md", "docs/cluster.md"].map(Page::read);
+    let pages = ["docs/reference/commands.md", "docs/reference/cluster.md"].map(Page::read);
     let documented: BTreeSet<String> = pages
         .iter()
         .flat_map(|page| page.code())
@@ -410,7 +410,7 @@ fn the_tests_that_the_page_on_security_names_exist() {
         .iter()
         .filter_map(|file| fs::read_to_string(file).ok())
         .collect();
-    let page = Page::read("docs/security.md");
+    let page = Page::read("docs/reference/security.md");
     let named = Vec::from_iter(
         page.code()
             .into_iter()

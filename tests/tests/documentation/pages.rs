@@ -49,7 +49,7 @@ pub(crate) struct Command {
 /// All pages.
 pub(crate) fn pages() -> Vec<Page> {
     let mut names = Vec::new();
-    for directory in ["", "docs", "docs/design"] {
+    for directory in ["", "docs", "docs/reference", "docs/design"] {
         let entries = fs::read_dir(root().join(directory)).expect("a directory of pages");
         for entry in entries {
             let file = entry.expect("an entry").file_name();

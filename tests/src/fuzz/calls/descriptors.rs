@@ -450,7 +450,7 @@ fn fcntl_pipe(g: &mut Gen) {
     }
 }
 
-/// Made, but not read: what a signalfd misses is named in docs/differences.md.
+/// Made, but not read: what a signalfd misses is named in docs/reference/differences.md.
 fn signalfd_(g: &mut Gen) {
     let mask = g.words(&[(1u64 << 9).into()]);
     let flags = O_NONBLOCK as u64;
