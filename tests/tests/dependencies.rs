@@ -66,3 +66,10 @@ fn only_known_crates_have_several_versions() {
     counts.retain(|_, count| *count > 1);
     assert_eq!(Vec::from_iter(counts.into_keys()), DUPLICATES);
 }
+
+#[test]
+fn cargo_install_builds_what_the_benchmarks_measure() {
+    let profile = |manifest: &'static str| manifest.split_once("[profile.release]").map(|it| it.1);
+    let installed = profile(include_str!("../../packaging/homenode/Cargo.toml"));
+    assert!(installed.is_some() && installed == profile(include_str!("../../Cargo.toml")));
+}

@@ -6,24 +6,29 @@
 use std::fmt;
 
 use tracing::{Event, Level, Subscriber};
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::FmtContext;
 use tracing_subscriber::fmt::format::{FormatEvent, FormatFields, Writer};
+use tracing_subscriber::prelude::*;
 use tracing_subscriber::registry::LookupSpan;
 
 /// Target of the lines that tell a guest's calls, programs and ends.
 pub const CALL: &str = "call";
 
-/// Writes log lines that match `filter` (as of [`EnvFilter`]) to standard
+/// Writes log lines that match `filter` (as of [`Targets`]) to standard
 /// error; without a filter, none. To be called once, before anything is logged.
 pub fn start(filter: Option<&str>) {
     let Some(filter) = filter else { return };
-    tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::builder().parse_lossy(filter))
+    let is_valid = |directive: &&str| directive.parse::<Targets>().is_ok();
+    let valid = Vec::from_iter(filter.split(',').map(str::trim).filter(is_valid)).join(",");
+    let lines = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
         // The reader of the log may end first: reporting that on standard error would panic.
         .log_internal_errors(false)
-        .event_format(Line)
+        .event_format(Line);
+    tracing_subscriber::registry()
+        .with(valid.parse::<Targets>().unwrap_or_default())
+        .with(lines)
         .init();
 }
 
