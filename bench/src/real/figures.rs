@@ -15,6 +15,8 @@ bytes, unlike / like | round trips, unlike / like |
 /// The last run of each job, in each way, on each set of machines.
 pub(crate) struct Figures {
     runs: Vec<Measured>,
+    /// All runs since the file was opened, also those that a later one has replaced.
+    turns: Vec<Measured>,
     file: Option<PathBuf>,
 }
 
@@ -33,6 +35,7 @@ impl Figures {
         };
         let figures = Figures {
             runs,
+            turns: Vec::new(),
             file: file.map(Path::to_owned),
         };
         // A wrong path is to fail before the first run.
@@ -43,9 +46,14 @@ impl Figures {
         &self.runs
     }
 
+    pub(crate) fn turns(&self) -> &[Measured] {
+        &self.turns
+    }
+
     pub(crate) fn add(&mut self, run: Measured) -> Result<()> {
         let earlier = run.beside(&run.way, &self.runs).cloned();
         self.runs.retain(|other| Some(other) != earlier.as_ref());
+        self.turns.push(run.clone());
         self.runs.push(run);
         self.save()
     }

@@ -83,6 +83,9 @@ struct Options {
         default_value_if("width", "true", "ideal,first,again")
     )]
     ways: Vec<Way>,
+    /// Repeat those runs so often, each time in a new cluster. The table of --census then has medians and ranges
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
+    turns: u8,
     /// Options of mosexec in place of -j; with --server, --census or --width, further ones
     #[arg(long, allow_hyphen_values = true)]
     options: Option<String>,
@@ -177,7 +180,7 @@ fn bench(options: &Options) -> Result<()> {
     let mut figures = Figures::open(options.figures.as_deref())?;
     for set_up in options.set_ups() {
         println!("{}", set_up.describe());
-        for job in &jobs {
+        for job in (0..options.turns).flat_map(|_| &jobs) {
             are_right &= compare(job, set_up, options, &mut figures)?;
         }
         if options.server
@@ -193,7 +196,7 @@ fn bench(options: &Options) -> Result<()> {
                 jobs.iter()
                     .any(|job| job.name == name && !job.defines("has_threads"))
             };
-            print!("\n{}", census::table(figures.runs(), is_parallel));
+            print!("\n{}", census::table(figures.turns(), is_parallel));
         }
     }
     let store = options.store.display();
