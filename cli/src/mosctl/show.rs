@@ -141,7 +141,7 @@ pub(crate) fn nodes(cli: &Cli, status: &Status) -> anyhow::Result<()> {
     print!("{}", aligned(&titles, status.nodes.iter().map(row)));
     for node in &status.nodes {
         if node.host_only {
-            eprintln!("{} is host-only", node.name);
+            eprintln!("{} is host-only: it only lends its cores", node.name);
         }
         if let Some(admitter) = node.admitted_by.as_ref().filter(|_| node.admitter_revoked) {
             eprintln!("{} was admitted by {admitter}, which is revoked", node.name);

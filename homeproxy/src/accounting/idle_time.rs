@@ -43,7 +43,7 @@ impl Cause {
             Cause::Logins => "the logins took long: see `mosctl doctor`",
             Cause::FirstRun => "first run, in which hosts get the programs: run it again",
             Cause::HomeIsBusy => "home is the bottleneck: start the job on a machine with more cores",
-            Cause::HostsAreBusy => "the hosts were busy with other work: `mosctl nodes` shows their load",
+            Cause::HostsAreBusy => "the hosts were busy with other work: try again when `mosctl nodes` shows less load",
             Cause::Distance(ms) => {
                 return format!("a round trip to the hosts takes {ms} ms, too long for processes that make many calls or end soon: use nearer hosts, or run it there by ssh");
             }

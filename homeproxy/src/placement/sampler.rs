@@ -152,7 +152,7 @@ impl Sampler {
     pub(crate) fn sample_idle_time(&mut self, expected: u32, few: Cause) {
         let (now, expected) = (self.slots.occupancy(), f64::from(expected));
         self.idle.was_parallel |= now.is_parallel;
-        let missed = if now.is_home_full {
+        let mut missed = if now.is_home_full {
             now.cores_of_others
         } else {
             0.0
@@ -165,7 +165,11 @@ impl Sampler {
             () if let Some(stays) = stays => stays,
             () if missed > now.idle_cores => Cause::HostsAreBusy,
             () if now.is_home_full => Cause::HomeIsBusy,
-            () => few,
+            () => {
+                // Whoever else uses the hosts, this job would have left them idle.
+                missed = now.cores_of_others;
+                few
+            }
         };
         self.idle.add(
             self.began.elapsed(),
