@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds Homenode and runs a real job on another node: a compiler, and the program it made.
-# Needs Rust 1.95, gcc, the C library's headers and git. Installs the last three as root on Debian, and names what is
+# Builds Homenode, runs a parallel build on a second node of this machine, and moves a running program.
+# Needs Rust 1.95, gcc, the C library's headers and make. Installs the last three as root on Debian, and names what is
 # missing otherwise.
 set -eu
 cd "$(dirname "$0")"
@@ -14,7 +14,7 @@ version=$(cargo --version | cut -d ' ' -f 2)
 packages=
 command -v gcc > /dev/null || packages="$packages gcc"
 [ -e /usr/include/stdio.h ] || packages="$packages libc6-dev"
-command -v git > /dev/null || packages="$packages git"
+command -v make > /dev/null || packages="$packages make"
 if [ -n "$packages" ]; then
     [ "$(id -u)" = 0 ] && command -v apt-get > /dev/null || fail "missing packages; as root: apt-get install$packages"
     echo "== installing the Debian packages:$packages"
@@ -22,34 +22,41 @@ if [ -n "$packages" ]; then
     # shellcheck disable=SC2086
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $packages > /dev/null
 fi
-echo '== building (cargo build --release)'
-cargo build --release -p homenode-loader -p homenode-homeproxy -p homenode-runtime -p homenode-cli -p homenode-daemon
-mosexec=target/release/mosexec
+echo '== Building Homenode into target/release. The first time, this takes some minutes.'
+cargo build --release
+PATH=$PWD/target/release:$PATH
 work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
-run() {
-    echo "== on node 2: $*"
-    "$mosexec" --embedded 2 --on 2 -- "$@"
+trap 'touch "$work/over"; wait; rm -rf "$work"' EXIT
+cp tests/guests/{*.h,files_*.c,threads_*.c,moving_target.c} "$work"
+cd "$work"
+cat > Makefile <<'END'
+CFLAGS = -O2 -w -pthread
+all: $(basename $(wildcard *.c))
+END
+show() {
+    echo "\$ $*"
+    "$@"
 }
-run uname -sn
-run gcc -O2 -o "$work/threads" tests/guests/threads_sync.c -lpthread
-(mosexec=$PWD/$mosexec; cd "$work" && run ./threads)
-run sh -c 'git log --oneline | sort | wc -l'
-echo '== a program with five threads, moved home and back while it runs'
-gcc -O2 -o "$work/target" tests/guests/moving_target.c -lpthread
-(
-    mosexec=$PWD/$mosexec
-    cd "$work"
-    "$mosexec" --embedded 2 --on 2 -- ./target &
-    pid=$!
-    sleep 0.4
-    for to in home 2 home; do
-        "${mosexec%mosexec}migrate" "$pid" "$to" && echo "process $pid has moved to $to"
-    done
-    wait "$pid"
-)
-echo '== the first lines of what mosexec --stats says of a compilation'
-"$mosexec" --embedded 2 --on 2 --stats "$work/stats.json" -- \
-    gcc -O2 -c -o "$work/o" tests/guests/threads_sync.c
-head -c 600 "$work/stats.json"
-echo
+
+echo "
+== Building $(ls ./*.c | wc -l) C programs in parallel. Node 1 is home. Node 2 is made for this command, and stands for your server.
+== It has the same cores, so it saves no time here; --spare-home sends the compilers there all the same."
+show mosexec --embedded 2 --spare-home -j -v --report make -s
+
+echo '
+== Moving one of these programs while its four threads compute. It checks its memory, its locks and its pid.'
+echo '$ mosexec --embedded 2 ./moving_target &'
+WAITS=1 mosexec --embedded 2 ./moving_target > said &
+pid=$!
+until [ -s said ]; do
+    kill -0 $pid
+    sleep 0.1
+done
+show mosps -o pid,host,nmigs,command
+show migrate $pid 2
+show mosps -o pid,host,nmigs,command
+touch over
+wait $pid
+tail -n 1 said
+echo '
+== Next, use a real second machine: docs/tutorial.md'
