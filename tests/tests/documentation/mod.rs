@@ -38,6 +38,7 @@ const NOT_RUN: &[(&str, &str)] = &[
         "starts virtual machines, as tests/tests/machines.rs does",
     ),
     ("MOVES=1000 ./test.sh ", "tests for minutes"),
+    ("ssh ", "needs a server, as tests/tests/ssh/ makes them"),
     ("srun ", "needs Slurm"),
     ("sbatch ", "needs Slurm; tests/tests/slurm.rs does the same"),
     ("podman ", "needs Podman and an image"),
@@ -62,6 +63,7 @@ const NOT_RUN: &[(&str, &str)] = &[
 /// Options in the text that belong to programs of others, or to `./test.sh`.
 const OPTIONS_OF_OTHERS: &[&str] = &[
     "--init",
+    "--build",
     "--exclusive",
     "--cpus-per-task",
     "--long",
@@ -90,10 +92,17 @@ macro_rules! run {
 
 run! {
     readme: "README.md"
+    tutorial: "docs/tutorial.md"
+    builds: "docs/builds.md"
+    test_suites: "docs/tests.md"
+    python_and_r: "docs/python-and-r.md"
+    threads: "docs/threads.md"
+    long_jobs: "docs/long-jobs.md"
+    lasting_cluster: "docs/cluster.md"
+    faq: "docs/faq.md"
     balancing: "docs/reference/balancing.md"
     checkpoints: "docs/reference/checkpoints.md"
     cluster: "docs/reference/cluster.md"
-    guide: "docs/guide.md"
     parallel: "docs/reference/parallel.md"
     security: "docs/reference/security.md"
     ssh: "docs/reference/ssh.md"
@@ -102,7 +111,7 @@ run! {
 }
 
 /// Programs in commands that `./test.sh` does not install.
-const OPTIONAL: [&str; 2] = ["parallel", "snakemake"];
+const OPTIONAL: [&str; 3] = ["parallel", "snakemake", "Rscript"];
 
 #[test]
 fn optional_programs() {
@@ -112,6 +121,7 @@ fn optional_programs() {
     }
     if !installed.is_empty() {
         run_commands("docs/reference/parallel.md", &installed);
+        run_commands("docs/python-and-r.md", &installed);
     }
 }
 
@@ -119,9 +129,9 @@ fn is_run(line: &str) -> bool {
     !NOT_RUN.iter().any(|(start, _)| line.starts_with(start))
 }
 
-/// Makes nodes alpha and beta a cluster, as `docs/reference/cluster.md` shows it.
+/// Makes nodes alpha and beta a cluster, as `docs/cluster.md` shows it.
 fn make_cluster(session: &mut Session) {
-    let all = Page::read("docs/reference/cluster.md").commands();
+    let all = Page::read("docs/cluster.md").commands();
     let is_last = |line: &str| line.starts_with("mosctl nodes");
     let until = all.iter().position(|command| is_last(&command.line));
     let until = until.expect("the page shows the cluster that it has made");
@@ -161,27 +171,48 @@ fn every_page_with_commands_is_run() {
     }
 }
 
-/// Help texts of a program, including the commands of `mosctl`.
-fn help(program: &str) -> String {
+/// Returns the command lines of a program, and the help of each: `mosctl` has one for each of its commands.
+fn help_texts(program: &str) -> Vec<(String, String)> {
     let file = mosexec().with_file_name(program);
     let ask = |words: &[&str]| {
-        let said = Command::new(&file).args(words).arg("--help").output();
+        let mut command = Command::new(&file);
+        let said = command.args(words).arg("--help").env_clear().output();
         let said = said.unwrap_or_else(|error| panic!("{program} cannot be run: {error}"));
-        String::from_utf8_lossy(&said.stdout).into_owned()
+        let line = [&[program], words].concat().join(" ");
+        (line, String::from_utf8_lossy(&said.stdout).into_owned())
     };
-    let mut text = ask(&[]);
-    if program == "mosctl" {
-        let commands = text
-            .split("Commands:")
-            .nth(1)
-            .unwrap_or_default()
-            .to_owned();
-        let is_command = |line: &&str| line.starts_with("  ") && !line.starts_with("   ");
-        for line in commands.lines().filter(is_command) {
-            text += &ask(&line.split_whitespace().take(1).collect::<Vec<_>>());
-        }
+    let mut texts = vec![ask(&[])];
+    let (_, commands) = texts[0].1.split_once("Commands:\n").unwrap_or_default();
+    let commands = commands.lines().take_while(|line| !line.is_empty());
+    let names = commands.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    let names = names.filter(|name| !["", "help"].contains(name));
+    let further = Vec::from_iter(names.map(|name| ask(&[name])));
+    texts.extend(further);
+    texts
+}
+
+fn help(program: &str) -> String {
+    String::from_iter(help_texts(program).into_iter().map(|(_, text)| text))
+}
+
+#[test]
+fn the_page_of_options_is_what_the_help_says() {
+    let mut page = "# Options\n\nThis page is generated from `--help` of each program. [commands.md](commands.md) and \
+        [cluster.md](cluster.md#mosctl) explain more.\n"
+        .to_owned();
+    for (line, text) in PROGRAMS.iter().flat_map(|program| help_texts(program)) {
+        let heading = if line.contains(' ') { "###" } else { "##" };
+        let text = Vec::from_iter(text.lines().map(str::trim_end)).join("\n");
+        page += &format!("\n{heading} {line}\n\n```text\n{text}\n```\n");
     }
-    text
+    let path = root().join("docs/reference/options.md");
+    if std::env::var_os("HOMENODE_BLESS").is_some() {
+        fs::write(&path, &page).expect("the page can be written");
+    }
+    assert!(
+        fs::read_to_string(&path).is_ok_and(|written| written == page),
+        "docs/reference/options.md is outdated: HOMENODE_BLESS=1 ./test.sh the_page_of_options"
+    );
 }
 
 #[test]
@@ -326,7 +357,8 @@ fn every_option_is_documented() {
         .flat_map(|page| page.code())
         .flat_map(options)
         .collect();
-    for program in PROGRAMS {
+    // The help of the two viewers, which the page of options repeats, says all that there is to say.
+    for program in ["mosexec", "migrate", "mosctl", "mosd"] {
         let mut unknown = options(&help(program));
         unknown.retain(|option| !documented.contains(option));
         // Which all programs have.
@@ -396,6 +428,34 @@ fn named_files_exist() {
                 _ => true,
             };
             assert!(is_there, "{}: there is no {word}", page.name);
+        }
+    }
+}
+
+#[test]
+fn pages_that_messages_and_comments_name_exist() {
+    let mut files = Vec::from(
+        ["run.sh", "test.sh", "packaging/manuals/homenode.7"].map(|name| root().join(name)),
+    );
+    for name in [
+        "bench",
+        "cli",
+        "crates",
+        "daemon",
+        "homeproxy",
+        "loader",
+        "runtime",
+        "tests",
+    ] {
+        sources(&root().join(name), &mut files);
+    }
+    for file in files {
+        let text = fs::read_to_string(&file).expect("a text");
+        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"/-.".contains(c));
+        let words = words.map(|word| word.trim_end_matches('.'));
+        for page in words.filter(|word| word.starts_with("docs/") && word.ends_with(".md")) {
+            let file = file.display();
+            assert!(root().join(page).exists(), "{file}: there is no {page}");
         }
     }
 }

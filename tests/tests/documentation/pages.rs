@@ -162,7 +162,7 @@ impl Block {
         match language {
             Some("sh") => Block::Sh { node },
             Some("console") => Block::Console { node },
-            Some("python") => node.map_or(Block::Other, |name| Block::File { name }),
+            Some("python" | "make" | "r") => node.map_or(Block::Other, |name| Block::File { name }),
             _ => Block::Other,
         }
     }
