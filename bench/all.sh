@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures all figures of docs/reference/performance.md. Needs root, two cores, an idle machine and about three hours.
+# Measures all figures of docs/reference/performance.md. Needs root, two cores, an idle machine and about four hours.
 #
 #   all.sh [SECTION]...    real alone server width census two home guest options moves calls
 set -euo pipefail
@@ -34,13 +34,12 @@ rack=--cable=0.3,1000 lan=--cable=2,1000 wan=--cable=20,100
 
 section_real() { run homenode-bench-real; }
 section_alone() {
-    run homenode-bench-real --nodes 2 --cable 10,200 --ways alone,first,again
     run homenode-bench-real debian --nodes 2 --ways alone,first
     run homenode-bench-real linux leveldb --nodes 2 --ways alone,first,again,distcc,pump
 }
 section_server() { run homenode-bench-real --server; }
 section_width() { run homenode-bench-real --width; }
-section_census() { run homenode-bench-real --census; }
+section_census() { run homenode-bench-real --census --turns 3 bench/census/*.sh bench/real/{linux,ripgrep}.sh; }
 section_two() {
     over make --unprivileged $rack $lan $wan
 }
