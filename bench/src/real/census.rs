@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use bench::spread::Spread;
 use cluster::sim::measured::Measured;
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/census");
@@ -32,35 +33,23 @@ pub(crate) fn scripts(names: &[String]) -> Result<Vec<String>> {
     Ok(paths)
 }
 
-/// One figure of a job, in ascending order: a value for each turn.
-struct Turns(Vec<f64>);
+/// Returns one `figure` of a job over its turns.
+fn spread(runs: &[Measured], job: &str, way: &str, figure: fn(&Measured) -> f64) -> Option<Spread> {
+    let meant = runs.iter().filter(|run| run.job == job && run.way == way);
+    Spread::of(meant.map(figure))
+}
 
-impl Turns {
-    fn of(runs: &[Measured], job: &str, way: &str, figure: impl Fn(&Measured) -> f64) -> Turns {
-        let meant = runs.iter().filter(|run| run.job == job && run.way == way);
-        Turns::sorted(meant.map(figure).collect())
-    }
+fn rounded(spread: Option<Spread>) -> String {
+    spread.map_or(String::new(), |it| format!("{:.0}", it.median))
+}
 
-    fn sorted(mut values: Vec<f64>) -> Turns {
-        values.sort_by(f64::total_cmp);
-        Turns(values)
-    }
-
-    fn median(&self) -> Option<f64> {
-        let lower = self.0.get(self.0.len().checked_sub(1)? / 2)?;
-        Some(lower.midpoint(self.0[self.0.len() / 2]))
-    }
-
-    fn rounded(&self) -> String {
-        self.median().map_or(String::new(), |it| format!("{it:.0}"))
-    }
-
-    fn with_range(&self) -> String {
-        match (self.median(), &self.0[..]) {
-            (Some(median), [low, .., high]) => format!("{median:.2} ({low:.2}–{high:.2})"),
-            (Some(median), _) => format!("{median:.2}"),
-            (None, _) => String::new(),
+fn with_range(spread: Option<Spread>) -> String {
+    match spread {
+        Some(Spread { median, min, max }) if min < max => {
+            format!("{median:.2} ({min:.2}–{max:.2})")
         }
+        Some(Spread { median, .. }) => format!("{median:.2}"),
+        None => String::new(),
     }
 }
 
@@ -72,22 +61,24 @@ pub(crate) fn table(runs: &[Measured], is_parallel: impl Fn(&str) -> bool) -> St
     let jobs = BTreeSet::from_iter(runs.iter().map(|run| run.job.as_str()));
     let mut text = HEAD.to_owned();
     for job in &jobs {
-        let first = |figure: fn(&Measured) -> f64| Turns::of(runs, job, "first", figure);
-        let again = |figure: fn(&Measured) -> f64| Turns::of(runs, job, "again", figure);
+        let first = |figure: fn(&Measured) -> f64| spread(runs, job, "first", figure);
+        let again = |figure: fn(&Measured) -> f64| spread(runs, job, "again", figure);
         text += &format!(
             "| {job} | {} s | {} | {} | {} | {} | {} | {} |\n",
-            again(|run| run.ideal_seconds).rounded(),
-            first(ratio).with_range(),
-            again(ratio).with_range(),
-            again(|run| 100.0 * run.hosts_cpu / (run.hosts_cpu + run.home_cpu)).rounded(),
-            again(|run| run.traffic.round_trips / run.ideal_seconds).rounded(),
-            first(megabytes).rounded(),
-            again(megabytes).rounded(),
+            rounded(again(|run| run.ideal_seconds)),
+            with_range(first(ratio)),
+            with_range(again(ratio)),
+            rounded(again(
+                |run| 100.0 * run.hosts_cpu / (run.hosts_cpu + run.home_cpu)
+            )),
+            rounded(again(|run| run.traffic.round_trips / run.ideal_seconds)),
+            rounded(first(megabytes)),
+            rounded(again(megabytes)),
         );
     }
     let [first, again] = ["first", "again"].map(|way| {
         let meant = jobs.iter().filter(|job| is_parallel(job));
-        let medians = meant.filter_map(|job| Turns::of(runs, job, way, ratio).median());
+        let medians = meant.filter_map(|job| Some(spread(runs, job, way, ratio)?.median));
         let logarithms = Vec::from_iter(medians.map(f64::ln));
         match logarithms.len() {
             0 => String::new(),
@@ -106,7 +97,7 @@ mod tests {
 
     #[test]
     fn several_turns_have_a_median_and_a_range() {
-        let shown = |values: &[f64]| Turns::sorted(values.to_vec()).with_range();
+        let shown = |values: &[f64]| with_range(Spread::of(values.iter().copied()));
         assert_eq!(shown(&[0.9, 0.5, 0.6]), "0.60 (0.50–0.90)");
         assert_eq!(shown(&[0.9, 0.5]), "0.70 (0.50–0.90)");
         assert_eq!((shown(&[0.9]), shown(&[])), ("0.90".into(), String::new()));
