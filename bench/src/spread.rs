@@ -1,5 +1,7 @@
 //! Ratios of measurements taken side by side, and what repetitions make of them.
 
+use std::fmt;
+
 use serde::Serialize;
 
 use crate::meter::Sample;
@@ -37,6 +39,18 @@ impl Spread {
             min: self.min * factor,
             max: self.max * factor,
         }
+    }
+}
+
+/// The median, and the range unless all values are equal. The default precision is two decimals.
+impl fmt::Display for Spread {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self { median, min, max }, decimals) = (self, to.precision().unwrap_or(2));
+        write!(to, "{median:.decimals$}")?;
+        if min < max {
+            write!(to, " ({min:.decimals$}–{max:.decimals$})")?;
+        }
+        Ok(())
     }
 }
 
@@ -93,6 +107,14 @@ mod tests {
             })
         );
         assert_eq!(Spread::of([]), None);
+    }
+
+    #[test]
+    fn several_values_are_shown_with_their_range() {
+        let spread = |values: &[f64]| Spread::of(values.iter().copied()).expect("values");
+        assert_eq!(spread(&[0.9, 0.5, 0.6]).to_string(), "0.60 (0.50–0.90)");
+        assert_eq!(format!("{:.1}", spread(&[0.9, 0.5])), "0.7 (0.5–0.9)");
+        assert_eq!(spread(&[0.9]).to_string(), "0.90");
     }
 
     #[test]

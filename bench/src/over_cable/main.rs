@@ -369,8 +369,8 @@ fn time(pair: &Rack, command: &mut Command, becomes: Option<Shape>) -> Result<(f
 }
 
 fn show(job: &str, what: &str, values: &[f64], note: &str) {
-    if let Some(Spread { median, min, max }) = Spread::of(values.iter().copied()) {
-        println!("  {job:<12} {what:<12} {median:5.2} ({min:.2}–{max:.2}){note}");
+    if let Some(spread) = Spread::of(values.iter().copied()) {
+        println!("  {job:<12} {what:<12} {spread}{note}");
     }
 }
 

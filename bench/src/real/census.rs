@@ -44,13 +44,7 @@ fn rounded(spread: Option<Spread>) -> String {
 }
 
 fn with_range(spread: Option<Spread>) -> String {
-    match spread {
-        Some(Spread { median, min, max }) if min < max => {
-            format!("{median:.2} ({min:.2}–{max:.2})")
-        }
-        Some(Spread { median, .. }) => format!("{median:.2}"),
-        None => String::new(),
-    }
+    spread.map_or(String::new(), |it| it.to_string())
 }
 
 /// Returns a table in Markdown of the `runs`, with the geometric mean of the jobs that are `parallel`: those of several processes.
@@ -89,17 +83,4 @@ pub(crate) fn table(runs: &[Measured], is_parallel: impl Fn(&str) -> bool) -> St
         }
     });
     text + &format!("| geometric mean, several processes | | {first} | {again} | | | | |\n")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn several_turns_have_a_median_and_a_range() {
-        let shown = |values: &[f64]| with_range(Spread::of(values.iter().copied()));
-        assert_eq!(shown(&[0.9, 0.5, 0.6]), "0.60 (0.50–0.90)");
-        assert_eq!(shown(&[0.9, 0.5]), "0.70 (0.50–0.90)");
-        assert_eq!((shown(&[0.9]), shown(&[])), ("0.90".into(), String::new()));
-    }
 }

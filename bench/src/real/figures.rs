@@ -42,10 +42,6 @@ impl Figures {
         figures.save().map(|()| figures)
     }
 
-    pub(crate) fn runs(&self) -> &[Measured] {
-        &self.runs
-    }
-
     pub(crate) fn turns(&self) -> &[Measured] {
         &self.turns
     }

@@ -83,7 +83,7 @@ struct Options {
         default_value_if("width", "true", "ideal,first,again")
     )]
     ways: Vec<Way>,
-    /// Repeat those runs so often, each time in a new cluster. The table of --census then has medians and ranges
+    /// Repeat those runs so often, each time in a new cluster. The tables of --census and --width then have medians and ranges
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
     turns: u8,
     /// Options of mosexec in place of -j; with --server, --census or --width, further ones
@@ -189,7 +189,7 @@ fn bench(options: &Options) -> Result<()> {
             print!("\n{table}");
         }
         if options.width {
-            print!("\n{}", width::table(figures.runs()));
+            print!("\n{}", width::table(figures.turns()));
         }
         if options.census {
             let is_parallel = |name: &str| {
