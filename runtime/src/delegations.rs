@@ -11,7 +11,7 @@ use protocol::{Kind, Sender};
 use sys::thread::{Ranked, lock};
 use vfs::Client;
 use vfs::client::{Backlog, Chores, Options};
-use vfs::messages::Update;
+use vfs::messages::{Update, Want};
 
 use crate::lock_order::LOG;
 use crate::round_trip;
@@ -28,6 +28,8 @@ pub(crate) struct Delegations {
     /// Number of the last batch of updates. It changes while `client` is locked.
     applied: AtomicU64,
     updated: Condvar,
+    /// Notified when lookups are no longer pending.
+    looked_up: Condvar,
     /// Locked from when entries are taken from the log until they are sent.
     log: OnceLock<Ranked<Sender>>,
     /// The [`Backlog`] for which the flusher's timer is running. It changes while `client` is locked.
@@ -82,6 +84,7 @@ impl Delegations {
             client: Client::new(options).into(),
             applied: 0.into(),
             updated: Condvar::new(),
+            looked_up: Condvar::new(),
             log: OnceLock::new(),
             armed: (Backlog::None as u8).into(),
             alarm: Mutex::default(),
@@ -175,6 +178,23 @@ impl Delegations {
                 self.updated
                     .wait_while(lock(&self.client), |_| self.applied() < number),
             );
+        }
+    }
+
+    /// Waits until the pending lookup of `want` has ended, at most for the `timeout`.
+    pub(crate) fn await_lookup(&self, want: &Want, timeout: Duration) {
+        let is_pending = |client: &mut Client| client.is_pending(want);
+        let client = lock(&self.client);
+        drop(
+            self.looked_up
+                .wait_timeout_while(client, timeout, is_pending),
+        );
+    }
+
+    /// Has `end` call [`Client::end`], and wakes the threads that wait for that lookup.
+    pub(crate) fn end_call(&self, end: impl FnOnce(&mut Client) -> bool) {
+        if self.with(end) {
+            self.looked_up.notify_all();
         }
     }
 }

@@ -127,7 +127,7 @@ impl Stopwatch {
         self.unreported.answer_us = self.asked.map(|asked| asked.elapsed().as_micros() as u64);
     }
 
-    /// Notes that a read of `fd` has waited for content.
+    /// Notes that a call about `fd` has waited for home without a request.
     pub(crate) fn record_stall(&mut self, fd: i32, stalled: Duration, sender: &mut Sender) {
         if !self.is_on || stalled.is_zero() {
             return;

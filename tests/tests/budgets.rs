@@ -247,3 +247,35 @@ fn a_program_with_new_arguments_gets_the_start_of_an_earlier_run() {
         .map(|name| cost(&cluster, &format!("--on n2 --lock cat {name} d*/f > out")).round_trips);
     assert!(warm + 40 < cold, "{warm} after {cold}");
 }
+
+/// All 80 miss each header before home's first answer can arrive.
+#[test]
+fn headers_that_many_guests_miss_at_once_cross_the_link_once() {
+    if !nix::unistd::geteuid().is_root() {
+        return eprintln!("NOT RUN: a cable needs root, to make network namespaces");
+    }
+    let pair = Rack::pair(Shape::new(20.0, 1000.0)).expect("two nodes");
+    let top = pair.cluster.directory();
+    fs::write(top.join("herd.py"), include_str!("../programs/herd.py")).expect("a file");
+    // Small ones come with the reply to the open, and large ones are fetched.
+    for (count, kib) in [(32, 32), (4, 256)] {
+        in_work(
+            &pair.cluster,
+            &format!(
+                "mkdir {kib}; for n in $(seq {count}); do mkdir {kib}/$n; head -c {kib}K /dev/urandom > {kib}/$n/a.h; done; sleep 1.1"
+            ),
+        );
+        pair.hide(&top.join(format!("work/{kib}"))).expect("hidden");
+        let herd = |headers: &str| {
+            let job = format!("--on n2 --lock /usr/bin/python3 -S ../herd.py {headers}");
+            cost(&pair.cluster, &job)
+        };
+        let (idle, reading) = (herd(""), herd(&format!("{kib}/*/a.h")));
+        // A request of each guest for each small header would be 2,560 round trips, and 80 MiB.
+        assert!(
+            (MIB..idle.bytes_from_home + 3 * MIB).contains(&reading.bytes_from_home)
+                && reading.round_trips < idle.round_trips + 1280,
+            "{reading:?} beside {idle:?}, for 1 MiB in headers of {kib} KiB"
+        );
+    }
+}

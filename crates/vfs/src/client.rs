@@ -11,6 +11,7 @@ mod forwarded;
 mod log;
 mod lookups;
 mod observations;
+mod pending;
 mod polls;
 mod previews;
 mod readahead;
@@ -28,7 +29,7 @@ use foldhash::{HashMap, HashSet};
 
 use crate::call::Call;
 use crate::messages::{
-    Ask, DATA_MAX, Delegation, DelegationId, DeputyCall, Digest, Granted, Op, Probe, Update,
+    Ask, DATA_MAX, Delegation, DelegationId, DeputyCall, Digest, Granted, Op, Probe, Update, Want,
 };
 pub use blocks::Piece;
 pub use caller::{Caller, Isolation, NewsCount, SignalCount};
@@ -70,6 +71,8 @@ pub enum Answer {
     },
     /// The call is to be repeated when this content is [supplied](Client::supply) or [fetched](Client::fetch).
     Missing(Missing),
+    /// Another call has missed this path. The call is to be repeated when that one [has ended](Client::is_pending), or after this time.
+    Pending(Want, Duration),
     /// The data are to be given to [`Client::write`].
     Writable,
 }
@@ -134,6 +137,7 @@ struct Shared {
     dentries: Dentries,
     blocks: blocks::Blocks,
     log: Log,
+    pending: pending::PendingLookups,
     observations: observations::Numbers,
     /// Tables that have changed since the last tick.
     dirty: HashSet<TableId>,
@@ -215,6 +219,7 @@ impl Client {
         if let Entry::Occupied(entry) = self.tables.entry(table) {
             entry.remove().end(&mut self.shared);
         }
+        self.shared.pending.end(table);
         self.shared.log.push_used();
     }
 

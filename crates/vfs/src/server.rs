@@ -71,16 +71,34 @@ pub enum Change {
     All,
 }
 
+/// A host that holds a delegation.
+struct Holder {
+    host: HostId,
+    /// It has the present state of the delegation.
+    is_current: bool,
+    /// Offset of the content that it was last [offered](Server::offer_content).
+    offered: Option<u64>,
+}
+
 struct Granted {
     delegation: Delegation,
-    /// Hosts that hold it, and whether they have its present state.
-    holders: Vec<(HostId, bool)>,
+    holders: Vec<Holder>,
     /// For a directory: names that are delegated as absent.
     absent: Vec<Vec<u8>>,
     /// For a directory: the limit that its listing has exceeded.
     too_large: usize,
     /// It is a regular file that has to be examined anew to be opened.
     is_attrs_only: bool,
+}
+
+impl Granted {
+    fn holder(&mut self, host: HostId) -> Option<&mut Holder> {
+        self.holders.iter_mut().find(|holder| holder.host == host)
+    }
+
+    fn hosts(&self) -> Vec<HostId> {
+        self.holders.iter().map(|holder| holder.host).collect()
+    }
 }
 
 /// Updates that a host has not been sent.
@@ -274,7 +292,7 @@ impl<F: FileSystem> Server<F> {
             granted
                 .holders
                 .iter_mut()
-                .for_each(|(_, is_current)| *is_current = false);
+                .for_each(|holder| holder.is_current = false);
         }
     }
 
@@ -324,10 +342,18 @@ impl<F: FileSystem> Server<F> {
         let Some(granted) = self.granted.get_mut(&id) else {
             return false;
         };
-        let is_due = !granted.holders.contains(&(host, true));
+        let is_due = match granted.holder(host) {
+            Some(holder) => !std::mem::replace(&mut holder.is_current, true),
+            None => {
+                granted.holders.push(Holder {
+                    host,
+                    is_current: true,
+                    offered: None,
+                });
+                true
+            }
+        };
         if is_due {
-            granted.holders.retain(|(holder, _)| *holder != host);
-            granted.holders.push((host, true));
             let update = Update::Grant(Box::new(granted.delegation.clone()));
             self.push(host, update);
         }
@@ -335,6 +361,14 @@ impl<F: FileSystem> Server<F> {
             self.push(host, Update::Valid(id, stamp));
         }
         is_due
+    }
+
+    /// Sends content that `host` has not asked for, unless it was last offered the same. A host that has evicted it asks.
+    pub fn offer_content(&mut self, host: HostId, id: DelegationId, offset: u64, data: Vec<u8>) {
+        let holder = self.granted.get_mut(&id).and_then(|it| it.holder(host));
+        if holder.is_some_and(|holder| holder.offered.replace(offset) != Some(offset)) {
+            self.push(host, Update::Data { id, offset, data });
+        }
     }
 
     /// Adds an update to the next batch of `host`.
@@ -348,7 +382,7 @@ impl<F: FileSystem> Server<F> {
     pub fn is_held_by(&self, host: HostId, id: DelegationId) -> bool {
         self.granted
             .get(&id)
-            .is_some_and(|granted| granted.holders.iter().any(|(holder, _)| *holder == host))
+            .is_some_and(|granted| granted.holders.iter().any(|holder| holder.host == host))
     }
 
     /// Whether `host` may still name a delegation.
@@ -406,8 +440,8 @@ impl<F: FileSystem> Server<F> {
     /// Changes a delegation in a way that all holders have to know of.
     fn replace(&mut self, id: DelegationId, change: impl FnOnce(&mut Inode)) {
         self.upgrade(id, change);
-        let holders = self.granted.get(&id).map(|granted| granted.holders.clone());
-        for (host, _) in holders.unwrap_or_default() {
+        let hosts = self.granted.get(&id).map(Granted::hosts);
+        for host in hosts.unwrap_or_default() {
             self.send(host, id);
             self.batches.entry(host).or_default().has_recalls = true;
         }
@@ -436,13 +470,12 @@ impl<F: FileSystem> Server<F> {
         let Some(granted) = self.granted.remove(&id) else {
             return;
         };
-        let delegation = granted.delegation;
+        let (hosts, delegation) = (granted.hosts(), granted.delegation);
         self.files.unwatch(id);
         self.revalidation.remove(id);
         if let Some(path) = &delegation.path {
             self.by_path.remove(path);
         }
-        let hosts = Vec::from_iter(granted.holders.into_iter().map(|(host, _)| host));
         hosts
             .iter()
             .for_each(|host| self.push(*host, Update::Recall(id)));
@@ -457,7 +490,7 @@ impl<F: FileSystem> Server<F> {
     /// Records that `host` does not use a delegation any more.
     pub fn forget(&mut self, host: HostId, id: DelegationId) {
         if let Some(granted) = self.granted.get_mut(&id) {
-            granted.holders.retain(|(holder, _)| *holder != host);
+            granted.holders.retain(|holder| holder.host != host);
             if granted.delegation.path.is_none() && granted.holders.is_empty() {
                 self.recall_one(id);
             }

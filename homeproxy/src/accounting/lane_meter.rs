@@ -128,7 +128,7 @@ impl<'a> LaneMeter<'a> {
             let wait = Wait {
                 node: self.node,
                 tid,
-                call: "read",
+                call: if waited.fd < 0 { "lookup" } else { "read" },
                 target: of_descriptor(tid, waited.fd),
                 distance_us: waited.content_us,
                 at_home_us: 0,

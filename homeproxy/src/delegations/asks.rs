@@ -15,9 +15,7 @@ use sys::pidfd;
 use sys::thread::lock;
 use sys::window::Mailbox;
 use vfs::attrs::Attrs;
-use vfs::messages::{
-    Ask, AskFile, Content, DelegationId, Granted, Kind, Need, OpenFile, Opened, Update,
-};
+use vfs::messages::{Ask, AskFile, Content, DelegationId, Granted, Kind, Need, OpenFile, Opened};
 
 use super::files::{Length, attrs_at, attrs_of};
 use super::idle::Readiness;
@@ -264,7 +262,7 @@ fn for_reading(
             data.truncate(ELF_BYTES);
         }
         job.delegations.grant(host, |server| {
-            server.push(host.number, Update::Data { id, offset, data })
+            server.offer_content(host.number, id, offset, data)
         });
     }
     Some(id)

@@ -76,6 +76,7 @@ fn answer_once(
     };
     // Home knows what becomes of a call whose buffer cannot be used.
     let bad_buffer = |_| Ask::default();
+    let caller = &mut { *caller };
     loop {
         let applied = delegations.applied();
         let (answer, is_urgent) =
@@ -111,6 +112,10 @@ fn answer_once(
                 return Err(Ask::default());
             }
             Answer::Missing(missing) => bring(files, thread, caller, fd, missing, applied),
+            Answer::Pending(want, timeout) => {
+                stall(thread, fd, || delegations.await_lookup(&want, timeout));
+                caller.now = delegations.now();
+            }
         }
     }
 }
@@ -177,10 +182,17 @@ fn bring(files: &Files, thread: &Thread, caller: &Caller, fd: i32, missing: Miss
     if let Some(content) = own {
         return delegations.with(|client| client.supply(id, range.start, content));
     }
+    stall(thread, fd, || {
+        delegations.with(|client| client.fetch(caller, id, range));
+        delegations.flush();
+        delegations.await_updates(applied + 1);
+    });
+}
+
+/// Counts the time of `wait` as time that `thread` has waited for home, without a request of its own.
+fn stall(thread: &Thread, fd: i32, wait: impl FnOnce()) {
     let since = Instant::now();
-    delegations.with(|client| client.fetch(caller, id, range));
-    delegations.flush();
-    delegations.await_updates(applied + 1);
+    wait();
     if let Some(link) = lock(&thread.link).as_mut() {
         link.record_stall(fd, since.elapsed());
     }
@@ -259,11 +271,11 @@ fn with_ticket(
         now: files.delegations.now(),
         ..before
     };
-    files.delegations.with(|client| {
+    files.delegations.end_call(|client| {
         if has_made_pipe {
             client.made_pipe(after.table, ticket, ends);
         }
-        client.end(&after, ticket, result, granted);
+        client.end(&after, ticket, result, granted)
     });
     verdict
 }

@@ -88,7 +88,7 @@ impl CallLane {
         self.stopwatch.is_on = is_on;
     }
 
-    /// Notes that a read of `fd` has waited for content.
+    /// Notes that a call about `fd` has waited for home without a request.
     pub(crate) fn record_stall(&mut self, fd: i32, stalled: Duration) {
         self.stopwatch.record_stall(fd, stalled, &mut self.sender);
     }

@@ -350,6 +350,6 @@ fn ask_home(supervisor: &Supervisor, thread: &Thread, birth: &Birth) -> i64 {
     supervisor
         .files
         .delegations
-        .with(|client| client.end(&caller, ticket, Some(result), reply));
+        .end_call(|client| client.end(&caller, ticket, Some(result), reply));
     result
 }

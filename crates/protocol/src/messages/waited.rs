@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 pub struct Waited {
     /// Time from the last request to its answer.
     pub answer_us: Option<u64>,
-    /// Time in which reads have waited for content that is read ahead.
+    /// Time in which reads have waited for content that is read ahead, and lookups for the reply to another guest.
     pub content_us: u64,
-    /// Descriptor of the last of these reads.
+    /// Descriptor of the last of these reads; -1 for a lookup.
     pub fd: i32,
 }

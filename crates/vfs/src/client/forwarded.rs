@@ -371,13 +371,14 @@ impl Client {
     }
 
     /// Ends such a call. `reply`: what it has asked for and been granted, and whether that is from its last request.
+    /// Returns whether a [pending](Client::is_pending) lookup has ended.
     pub fn end(
         &mut self,
         caller: &Caller,
         ticket: Ticket,
         result: Option<i64>,
         reply: Option<(Ask, Granted, bool)>,
-    ) {
+    ) -> bool {
         let shared = &mut self.shared;
         let mut unused = reply
             .as_ref()
@@ -422,5 +423,6 @@ impl Client {
             }
         }
         unused.into_iter().for_each(|id| shared.release(id));
+        shared.pending.end(caller.table)
     }
 }

@@ -163,6 +163,10 @@ impl FdTable {
                 None => at,
             },
         };
+        let want = want(&start, text, need);
+        if !is_stale && let Some(left) = shared.pending.time_left(&want, caller.now) {
+            return Ok(Answer::Pending(want, left));
+        }
         let may_ask = match is_stale {
             true => caller.isolation.heard().is_some(),
             false => shared.dentries.try_ask(missing, need, caller.now),
@@ -172,7 +176,8 @@ impl FdTable {
         }
         self.stamp(shared, caller);
         shared.log.push_used();
-        shared.log.push(Op::Want(want(&start, text, need)));
+        shared.pending.add(want.clone(), caller);
+        shared.log.push(Op::Want(want));
         Err(updates)
     }
 

@@ -510,6 +510,7 @@ impl World {
                 client.fetch(caller, id, range);
                 return Ok(Thread::Reads(call));
             }
+            Ok(Answer::Pending(..)) => return Err("a lookup waits for itself".into()),
             Err(mut ask) => {
                 let (effect, named) = match call {
                     Call::Lookup {
