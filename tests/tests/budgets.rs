@@ -3,6 +3,7 @@
 use std::fs;
 
 use homenode_tests::{Case, Way, check};
+use recorder::schedule::{HOLDS, Hold};
 use testbed::cable::Shape;
 use testbed::cluster::Cluster;
 use testbed::rack::Rack;
@@ -190,7 +191,47 @@ fn duplicates_polls_and_unlinked_files_give_the_native_results() {
     check(Way::Elsewhere, &case().env("THREADS", "1"));
 }
 
-/// Runs a program with a library of 12 MiB on three hosts, of which the first has this `fault`. Returns how often home has sent it.
+/// Builds `tool`, which prints the 12 MiB of `blob` from its library.
+fn build_tool(cluster: &Cluster) {
+    in_work(
+        cluster,
+        r#"head -c 12M /dev/urandom > blob
+        echo '__asm__(".section .rodata; .globl blob; .type blob, @object; blob: .incbin \"blob\"");' | gcc -shared -o libbig.so -x c -
+        echo 'extern char blob[]; long write(); int main(void) { write(1, blob, 12L << 20); }' | gcc -w -fPIC -o tool -x c - -L. -lbig -Wl,-rpath,$PWD"#,
+    );
+}
+
+/// Home is held after 8 MiB of the library, and the job is killed there.
+#[test]
+fn the_next_job_resumes_a_copy_unless_that_is_damaged() {
+    let cluster = Cluster::of(2, "");
+    build_tool(&cluster);
+    let cache = cluster.node(2).directory().join("state/cache");
+    let holds = cluster.directory().join("holds");
+    fs::create_dir(&holds).expect("a directory");
+    let (find, job) = (
+        format!("find {} -name '*.part'", cache.display()),
+        "--on n2 --lock ./tool > output",
+    );
+    let sent_mib = ["true", "shred -x"].map(|damage| {
+        let _hold = Hold::arm(&holds, &["send a file from byte"]).expect("a hold");
+        let cut_short = format!(
+            r#"{HOLDS}={} mosexec {job} &
+            until [ "$({find} -size {}c 2> /dev/null)" ]; do sleep 0.05; done
+            kill -9 $!; part=$({find}); flock $part {damage} $part"#,
+            holds.display(),
+            8 * MIB
+        );
+        in_work(&cluster, &cut_short);
+        let cost = cost(&cluster, job);
+        assert_eq!(in_work(&cluster, &format!("cmp blob output; {find}")), "");
+        drop(cluster.node(2).mosctl(&["cache", "--clear"]).ok());
+        cost.bytes_from_home / MIB
+    });
+    assert_eq!(sent_mib, [4, 12]);
+}
+
+/// Runs that tool on three hosts, of which the first has this `fault`. Returns how often home has sent it.
 fn copies_from_home(fault: &str) -> u64 {
     let mut cluster = Cluster::of(4, "");
     cluster.node_mut(2).kill();
@@ -198,12 +239,7 @@ fn copies_from_home(fault: &str) -> u64 {
         .node_mut(2)
         .launch(&[], &[("HOMENODE_FAULT", fault)]);
     cluster.await_up(4);
-    in_work(
-        &cluster,
-        r#"head -c 12M /dev/urandom > blob
-        echo '__asm__(".section .rodata; .globl blob; .type blob, @object; blob: .incbin \"blob\"");' | gcc -shared -o libbig.so -x c -
-        echo 'extern char blob[]; long write(); int main(void) { write(1, blob, 12L << 20); }' | gcc -w -fPIC -o tool -x c - -L. -lbig -Wl,-rpath,$PWD"#,
-    );
+    build_tool(&cluster);
     let job = r#"--lock sh -ec 'on() { sh -ec "migrate \$\$ $1; exec ./tool" > $1; }; on n2; on n3 & on n4; wait'"#;
     let cost = cost(&cluster, job);
     in_work(&cluster, "for node in n2 n3 n4; do cmp blob $node; done");

@@ -1,7 +1,7 @@
 //! Files that outlast jobs and can be made again: on a host the content of guests' files, at home what programs have used.
 //!
-//! An entry is named by 32 bytes, and gets its name when it is complete, so `kill -9` leaves none half written. A
-//! host has one *partition* for each user of each home, and one size limit for all.
+//! An entry is named by 32 bytes, and gets its name when it is complete, so `kill -9` leaves none half written. The
+//! beginning of a long one is kept under another name, for the next job to [resume](Store::resume). A host has one *partition* for each user of each home, and one size limit for all.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write};
@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
 use nix::fcntl::{AT_FDCWD, AtFlags, OFlag};
+use nix::unistd::linkat;
 use protocol::transport::key_bytes::to_hex;
 use tempfile::{NamedTempFile, TempPath};
 
@@ -23,6 +24,8 @@ const SPARED_BYTES: u64 = 256 << 20;
 /// Part of the limit that may be added before the oldest entries are evicted, and that one entry may take.
 const SLACK_PART: u64 = 16;
 const ENTRY_PART: u64 = 4;
+/// Length from which an entry is worth resuming.
+const RESUMED_BYTES_MIN: u64 = 4 << 20;
 /// Time without progress after which a [`Claim`] is ignored, and the interval at which it is checked.
 const CLAIM_IDLE_MAX: Duration = Duration::from_secs(5);
 const CLAIM_INTERVAL: Duration = Duration::from_millis(2);
@@ -64,8 +67,16 @@ pub struct Claim {
 pub struct Draft {
     /// Its content.
     pub file: File,
-    /// Its temporary name, on a file system without `O_TMPFILE` such as NFS. One that `kill -9` leaves is evicted as an entry is.
-    name: Option<TempPath>,
+    name: DraftName,
+}
+
+/// A draft that keeps its name beyond its job is evicted as an entry is.
+enum DraftName {
+    None,
+    /// On a file system without `O_TMPFILE`, such as NFS.
+    Temporary(TempPath),
+    /// The next job finds it there.
+    Lasting(PathBuf),
 }
 
 impl Claim {
@@ -88,14 +99,7 @@ impl Store {
     /// sleeps.
     pub fn claim(&self, name: &[u8; 32]) -> Option<Claim> {
         let path = self.directory.join(to_hex(name)).with_extension("claim");
-        let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
-        let file = File::options()
-            .append(true)
-            .create(true)
-            .mode(0o600)
-            .custom_flags(flags.bits())
-            .open(&path)
-            .ok()?;
+        let file = open_shared(&path).ok()?;
         while let Err(TryLockError::WouldBlock) = file.try_lock() {
             let idle = file.metadata().ok()?.modified().ok()?.elapsed();
             (idle.unwrap_or_else(|ahead| ahead.duration()) < CLAIM_IDLE_MAX).then_some(())?;
@@ -152,14 +156,36 @@ impl Store {
                 NamedTempFile::with_suffix_in(".draft", &self.directory)?.into_parts();
             Ok(Draft {
                 file,
-                name: Some(name),
+                name: DraftName::Temporary(name),
             })
         };
         let draft = match self.is_local() {
-            true => self.unnamed().map(|file| Draft { file, name: None }),
+            true => self.unnamed().map(|file| Draft {
+                file,
+                name: DraftName::None,
+            }),
             false => named(),
         };
         draft.inspect_err(|error| self.log(error)).ok()
+    }
+
+    /// Begins entry `name`, or continues it: the draft has what earlier jobs have written of it, which is to be checked.
+    pub fn resume(&self, name: &[u8; 32], bytes: u64) -> Option<Draft> {
+        let fresh = self.begin(bytes)?;
+        let lasting = || {
+            (bytes >= RESUMED_BYTES_MIN && self.is_local()).then_some(())?;
+            let path = self.directory.join(to_hex(name)).with_extension("part");
+            let file = open_shared(&path).ok()?;
+            // It is locked while a job whose home sleeps may still write it.
+            file.try_lock().ok()?;
+            // Its last writer may have made it an entry meanwhile, which guests map.
+            let (open, named) = (file.metadata().ok()?, fs::symlink_metadata(&path).ok()?);
+            (open.ino() == named.ino() && named.nlink() == 1 && open.len() <= bytes)
+                .then_some(())?;
+            let name = DraftName::Lasting(path);
+            Some(Draft { file, name })
+        };
+        lasting().or(Some(fresh))
     }
 
     fn unnamed(&self) -> io::Result<File> {
@@ -188,18 +214,17 @@ impl Store {
     }
 
     fn link(&self, path: &Path, Draft { file, name }: Draft) -> io::Result<()> {
-        let unnamed = format!("/proc/self/fd/{}", file.as_raw_fd());
+        let open = format!("/proc/self/fd/{}", file.as_raw_fd());
+        let link = || linkat(AT_FDCWD, &*open, AT_FDCWD, path, AtFlags::AT_SYMLINK_FOLLOW);
         match name {
             // Another host that shares the directory may be reading its own.
-            Some(_) if path.exists() => return Ok(()),
-            Some(name) => name.persist(path)?,
-            None => nix::unistd::linkat(
-                AT_FDCWD,
-                unnamed.as_str(),
-                AT_FDCWD,
-                path,
-                AtFlags::AT_SYMLINK_FOLLOW,
-            )?,
+            DraftName::Temporary(_) if path.exists() => return Ok(()),
+            DraftName::Temporary(name) => name.persist(path)?,
+            // No rename: that would replace the entry of a job that has been faster.
+            DraftName::Lasting(name) => {
+                link().map_err(io::Error::from).and(fs::remove_file(name))?
+            }
+            DraftName::None => link()?,
         }
         self.count(file.metadata()?.len().next_multiple_of(4096));
         Ok(())
@@ -233,6 +258,17 @@ impl Store {
             Err(_) => evict(entries(&self.directory).collect(), bytes_max),
         }
     }
+}
+
+/// Opens or creates a file that the jobs of a partition use in turn.
+fn open_shared(path: &Path) -> io::Result<File> {
+    let flags = OFlag::O_CREAT | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
+    File::options()
+        .read(true)
+        .write(true)
+        .mode(0o600)
+        .custom_flags(flags.bits())
+        .open(path)
 }
 
 fn entries(directory: &Path) -> impl Iterator<Item = (PathBuf, fs::Metadata)> + use<> {
@@ -297,6 +333,21 @@ mod tests {
             io::read_to_string(store.get(&[0; 32]).unwrap()).unwrap(),
             "first"
         );
+        assert_eq!(entries(&store.directory).count(), 1);
+    }
+
+    #[test]
+    fn a_long_draft_outlasts_its_job_and_has_one_writer() {
+        let root = tempfile::tempdir().unwrap();
+        let store = Store::open(root.path().join("one"), 1 << 30).unwrap();
+        let resume = || store.resume(&[0; 32], RESUMED_BYTES_MIN).unwrap();
+        resume().file.write_all(b"begun").unwrap();
+        assert!(store.get(&[0; 32]).is_none());
+        let (next, rival) = (resume(), resume());
+        let contents = [&next, &rival].map(|draft| io::read_to_string(&draft.file).unwrap());
+        assert_eq!(contents, ["begun", ""]);
+        store.finish(&[0; 32], rival);
+        store.finish(&[0; 32], next);
         assert_eq!(entries(&store.directory).count(), 1);
     }
 

@@ -12,6 +12,9 @@ use protocol::{Frame, Kind, LaneError, Receiver, Sender};
 use super::distribution::Distribution;
 use crate::hosts::Host;
 
+/// Bytes of a file for each event. One for each part would displace all others from the flight recorder.
+const RECORDED_BYTES: u64 = 8 << 20;
+
 /// Answers `frame`, by which `host` asks for a part of a file that it was told of, or for a peer that has the file.
 ///
 /// # Errors
@@ -33,6 +36,10 @@ pub(crate) fn send(
         return sender.send(Kind::FilePart, frame.request);
     }
     let part = Part::decode(frame.payload)?;
+    let offset = part.offset;
+    if offset > 0 && offset.is_multiple_of(RECORDED_BYTES) {
+        recorder::event!("send a file from byte {offset}");
+    }
     distribution.copies.add_part(&file, part.bytes);
     part.send(&file, sender, frame.request)
 }

@@ -86,9 +86,11 @@ impl Contents {
                 return Ok(file);
             }
             // Straight into the cache, if its disk cannot run full on the way and guests can map it there.
-            let entry = store.and_then(|store| store.begin(wanted.bytes));
+            let entry = store.and_then(|store| store.resume(&wanted.digest, wanted.bytes));
             let is_usable = |entry: &&File| {
-                fallocate(entry, FallocateFlags::empty(), 0, wanted.bytes as i64).is_ok()
+                // Its length shows how much has arrived.
+                let flags = FallocateFlags::FALLOC_FL_KEEP_SIZE;
+                fallocate(entry, flags, 0, wanted.bytes as i64).is_ok()
                     && sys::executable::try_map(entry.as_fd()).is_ok()
             };
             let direct = entry

@@ -63,7 +63,7 @@ impl<'a> Download<'a> {
         }
     }
 
-    /// Fills the copy, checks it, and adds it to `files`.
+    /// Fills the rest of the copy, checks all of it, and adds it to `files`.
     pub(super) fn run(
         mut self,
         home: &mut CallLane,
@@ -71,20 +71,27 @@ impl<'a> Download<'a> {
         files: &LocalFiles,
     ) -> Result<Arc<File>, LaneError> {
         let FileIdentity { digest, bytes, .. } = *self.wanted;
+        let kept = self.copy.metadata().map_err(failed)?.len() / PART_BYTES * PART_BYTES;
         if let Some(peers) = peers.filter(|_| bytes >= PEER_BYTES_MIN) {
             // Before the question: home may name this host to the next one at once.
             self.offer = peers.offer(self.copy, &digest, bytes);
+            self.offer.iter().for_each(|offer| offer.set_arrived(kept));
             if self.offer.is_some()
                 && let Some(ticket) = home.locate(&digest)?
             {
-                self.fetch_from_both(home, peers, &ticket)?;
+                self.fetch_from_both(home, peers, &ticket, kept)?;
                 match self.adopt(files) {
                     Ok(file) => return Ok(file),
                     Err(error) => peers.note_failure(&ticket, error),
                 }
             }
         }
-        self.fetch(Source::Home(home), 0..bytes)?;
+        self.fetch(Source::Home(home), kept..bytes)?;
+        match self.adopt(files) {
+            // What an earlier job has left may be damaged.
+            Err(_) if kept > 0 => self.fetch(Source::Home(home), 0..kept)?,
+            adopted => return adopted.map_err(failed),
+        }
         self.adopt(files).map_err(failed)
     }
 
@@ -98,11 +105,12 @@ impl<'a> Download<'a> {
         home: &mut CallLane,
         peers: &Peers,
         ticket: &Ticket,
+        mut at: u64,
     ) -> Result<(), LaneError> {
         let peer = peers
             .connect(ticket)
             .inspect_err(|error| peers.note_failure(ticket, error));
-        let (mut at, end) = (0, self.wanted.bytes);
+        let end = self.wanted.bytes;
         let (mut peer_took, mut home_took) = (Duration::ZERO, Duration::ZERO);
         if let Ok(Some(mut peer)) = peer {
             while at < end {

@@ -58,7 +58,8 @@ pub(super) struct Offer {
 impl Offer {
     /// Its first so many `bytes` are here.
     pub(super) fn set_arrived(&self, bytes: u64) {
-        *lock(&self.arrived) = bytes;
+        let mut arrived = lock(&self.arrived);
+        *arrived = bytes.max(*arrived);
         self.grown.notify_all();
     }
 
