@@ -1,5 +1,5 @@
 """Habits of compilers, runtimes and test runners. Each function checks its results; the test counts its round trips."""
-import contextlib, ctypes, fcntl, mmap, os, resource, select, signal, subprocess, sys, tempfile, threading, time, zlib
+import contextlib, ctypes, errno, fcntl, mmap, os, resource, select, signal, subprocess, sys, tempfile, threading, time, zlib
 
 TIMES = 200
 
@@ -138,6 +138,29 @@ def fresh_directories():
     fd = os.open(top, os.O_RDONLY)
     os.mkdir(f"{top}/late")
     assert "late" in os.listdir(fd)
+
+
+def existing_directories():
+    """As pytest does for each module. What another process has removed can be made again."""
+
+    def errno_of(path):
+        try:
+            os.mkdir(path)
+        except OSError as error:
+            return errno.errorcode[error.errno]
+
+    os.chdir(tempfile.mkdtemp(dir="."))
+    os.mkdir("cache")
+    os.mknod("file")
+    os.symlink("nowhere", "link")
+    for _ in range(TIMES):
+        os.makedirs("/usr/lib", exist_ok=True)
+    assert all(map(os.path.lexists, ["cache", "file", "link"]))
+    for path in ["cache", "cache/", "cache/.", "cache/..", "file", "file/", "link", "link/", "/"]:
+        assert errno_of(path) == "EEXIST", path
+    assert [errno_of(path) for path in ["", "file/.", "link/below"]] == ["ENOENT", "ENOTDIR", "ENOENT"]
+    in_child(lambda: os.rmdir("cache"))
+    assert [errno_of("cache"), errno_of("cache")] == [None, "EEXIST"]
 
 
 def own_mappings():

@@ -43,7 +43,7 @@ fn cost(cluster: &Cluster, job: &str) -> Cost {
 }
 
 /// Each habit, with the most round trips that it may take.
-const HABITS: [(&str, u64); 21] = [
+const HABITS: [(&str, u64); 22] = [
     ("capture", 260),
     ("capture_after_fork", 500),
     ("discarded", 30),
@@ -58,6 +58,7 @@ const HABITS: [(&str, u64); 21] = [
     ("closes", 260),
     ("close_of_ended_thread", 280),
     ("fresh_directories", 140),
+    ("existing_directories", 100),
     ("own_mappings", 80),
     ("own_times", 70),
     ("polled_children", 300),

@@ -34,6 +34,8 @@ pub enum Call {
     },
     /// Any other open(2), which home makes.
     OpenAtHome { flags: i32 },
+    /// mkdir(2), which is answered only if `path` exists.
+    MakeDirectory { base: i32, path: Vec<u8> },
     /// getcwd(2).
     Cwd { room: u64 },
     /// getuid(2), geteuid(2), getgid(2), getegid(2).
@@ -270,6 +272,7 @@ fn lookup(nr: i64, args: &[u64; 6], memory: &dyn GuestMemory) -> Option<(Call, u
         | libc::SYS_lstat
         | libc::SYS_access
         | libc::SYS_readlink
+        | libc::SYS_mkdir
         | libc::SYS_execve => (AT_FDCWD, [args[0], args[1], args[2], 0]),
         _ => (args[0] as i32, [args[1], args[2], args[3], args[4]]),
     };
@@ -299,6 +302,10 @@ fn lookup(nr: i64, args: &[u64; 6], memory: &dyn GuestMemory) -> Option<(Call, u
                 AT_SYMLINK_NOFOLLOW,
             ),
         },
+        libc::SYS_mkdir | libc::SYS_mkdirat => {
+            let path = text(memory, path).filter(|path| !path.is_empty())?;
+            return Some((Call::MakeDirectory { base, path }, 0));
+        }
         libc::SYS_execve => (Query::Execute, 0, 0, 0),
         _ => return None,
     };

@@ -254,6 +254,9 @@ impl Client {
                 query,
             } => table.look_up(shared, caller, (base, path, follows), query),
             Call::OpenAtHome { flags } => Err(table.ask_for_opened(caller, flags)),
+            Call::MakeDirectory { base, ref path } => table
+                .refuse_existing(shared, base, path)
+                .ok_or_else(Ask::default),
             Call::Cwd { room } => table.cwd(shared, room),
             Call::Id(kind) => Ok(Answer::Value(table.ids()?[kind as usize].into())),
             Call::SetIds(kind, new) => table.set_ids(kind, new),

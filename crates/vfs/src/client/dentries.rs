@@ -20,20 +20,27 @@ const ASKED_MAX: usize = 4096;
 
 struct Held {
     delegation: Delegation,
-    /// The batch of updates that a process must have [seen](crate::messages::Granted::seen) to use it.
-    since: u64,
     /// The stamp under which home has last validated it.
     validated: Option<Duration>,
     /// Hashes of the names in its listing, in lower case; `None` if one of them is not ASCII.
     names: Option<HashSet<u64>>,
 }
 
+/// All that a resolution needs of a delegation, so that each component costs one lookup.
+struct Dentry {
+    id: DelegationId,
+    component: Component,
+    /// The batch of updates that a process must have [seen](crate::messages::Granted::seen) to use it.
+    since: u64,
+}
+
 #[derive(Default)]
 pub(super) struct Dentries {
     held: HashMap<DelegationId, Held>,
-    by_path: HashMap<Vec<u8>, DelegationId>,
-    /// When home was last asked about a path.
-    asked: HashMap<(Vec<u8>, Need), Duration>,
+    by_path: HashMap<Vec<u8>, Dentry>,
+    /// When home was last asked about a path, and whether that was held then. A directory on the way to a file comes without its
+    /// attributes, which is no refusal of those.
+    asked: HashMap<(Vec<u8>, Need, bool), Duration>,
     /// The last stamp that was logged, and the last one before a change showed: that may tell of other changes.
     pub(super) stamp: Option<Duration>,
     pub(super) outdated: Option<Duration>,
@@ -64,19 +71,31 @@ impl Dentries {
             _ => None,
         };
         let old = self.held.get(&id);
-        let (first, validated) = (old.map(|old| old.since), old.and_then(|old| old.validated));
+        let validated = old.and_then(|old| old.validated);
         if old.map_or(delegation.is_recent, |old| {
             delegation.term.is_some() && loses_state(&old.delegation, &delegation)
         }) {
             self.outdated = self.stamp;
         }
         self.shortest_term = self.shortest_term.into_iter().chain(delegation.term).min();
-        let since = first.unwrap_or(if delegation.is_recent { batch } else { 0 });
-        self.by_path
-            .extend(delegation.path.clone().map(|path| (path, id)));
+        if let Some(path) = &delegation.path {
+            let since = match self.by_path.get(path) {
+                Some(first) if first.id == id => first.since,
+                _ if delegation.is_recent => batch,
+                _ => 0,
+            };
+            let component = delegation.component();
+            self.by_path.insert(
+                path.clone(),
+                Dentry {
+                    id,
+                    component,
+                    since,
+                },
+            );
+        }
         let held = Held {
             delegation,
-            since,
             validated,
             names,
         };
@@ -89,7 +108,7 @@ impl Dentries {
             self.outdated = self.stamp;
         }
         if let Some(path) = &old.path
-            && self.by_path.get(path) == Some(&id)
+            && self.by_path.get(path).is_some_and(|dentry| dentry.id == id)
         {
             self.by_path.remove(path);
         }
@@ -117,18 +136,17 @@ impl Dentries {
     }
 
     pub(super) fn at(&self, path: &[u8]) -> Option<(DelegationId, &Inode)> {
-        let id = *self.by_path.get(path)?;
+        let id = self.by_path.get(path)?.id;
         Some((id, self.inode(id)?))
     }
 
     /// Returns what a canonical path names, the batch of updates that must have been seen to know that, and the delegation that says so.
     pub(super) fn component(&self, path: &[u8]) -> Option<(Component, u64, DelegationId)> {
-        let held = |path| self.held.get(self.by_path.get(path)?);
-        if let Some(held) = held(path) {
-            return Some((held.delegation.component(), held.since, held.delegation.id));
+        if let Some(dentry) = self.by_path.get(path) {
+            return Some((dentry.component.clone(), dentry.since, dentry.id));
         }
         let (directory, name) = path::split(path)?;
-        let directory = held(directory)?;
+        let directory = self.held.get(&self.by_path.get(directory)?.id)?;
         let is_listed = directory.names.as_ref()?.contains(&folded(name)?);
         let is_absent = !is_listed && !may_be_hidden(name);
         is_absent.then_some((Component::Absent, 0, directory.delegation.id))
@@ -171,7 +189,8 @@ impl Dentries {
     /// Records that home is asked about `path` now. Returns `false` if it is too soon for that.
     pub(super) fn try_ask(&mut self, path: Vec<u8>, need: Need, now: Duration) -> bool {
         let is_recent = |asked: &Duration| now.saturating_sub(*asked) < RETRY_AFTER;
-        let key = (path, need);
+        let is_held = self.by_path.contains_key(&path);
+        let key = (path, need, is_held);
         if self.asked.get(&key).is_some_and(is_recent) {
             return false;
         }

@@ -181,6 +181,27 @@ impl FdTable {
         Err(updates)
     }
 
+    /// Answers the mkdir(2) of a path that exists: `EEXIST` precedes `EACCES` and `EROFS`. A miss asks for nothing, since the call
+    /// would invalidate it at once.
+    pub(super) fn refuse_existing(
+        &mut self,
+        shared: &mut Shared,
+        base: i32,
+        text: &[u8],
+    ) -> Option<Answer> {
+        self.ids().ok().filter(|_| shared.options.resolves_paths)?;
+        let start = self.start(shared, base, text).ok()?;
+        let known = |at: &[u8]| {
+            let (component, since, id) = shared.dentries.component(at)?;
+            // On a network file system the kernel asks the server each time, so that a directory can be a lock.
+            (since <= self.seen && shared.dentries.validity(id).is_none()).then_some(component)
+        };
+        let at = path::resolve(&start, text, false, known).ok()?;
+        let found = Found::of(shared.dentries.at(&at)?.1, false);
+        self.observe(shared, (&start, text, false), found);
+        Some(fails(libc::EEXIST))
+    }
+
     fn is_full(&self) -> bool {
         self.open
             .as_ref()
