@@ -13,10 +13,11 @@ pub(crate) const SERVER_CORES: u32 = 64;
 pub(crate) const DESCRIPTORS: u32 = 1024;
 
 /// The head of each column, and the decimals of its figures.
-const COLUMNS: [(&str, usize); 10] = [
+const COLUMNS: [(&str, usize); 11] = [
     ("native CPU time, s", 0),
     ("busiest thread, %", 1),
-    ("home proxy, %", 0),
+    ("with waits, %", 1),
+    ("home proxy, %", 1),
     ("runtime, %", 0),
     ("bound by the server", 0),
     ("by the link", 0),
@@ -33,6 +34,13 @@ fn figures(run: &Measured) -> Option<[f64; COLUMNS.len()]> {
     let percent = |seconds: f64| 100.0 * seconds / run.ideal_seconds;
     Some([
         run.ideal_seconds,
+        percent(
+            width
+                .threads
+                .iter()
+                .map(|thread| thread.cpu)
+                .fold(0.0, f64::max),
+        ),
         percent(width.busiest()),
         percent(width.proxy_cpu),
         percent(width.runtime_cpu),
