@@ -8,13 +8,14 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 
 use sys::proc_text::{descriptors, processes};
 
-use crate::process::kin::{expects_descriptors, is_of_job, parent};
+use crate::process::kin::{has_queued_descriptors, is_of_job, parent};
 
-/// A regular file that a process has open, or a pipe that it can write.
+/// A regular file or a socket that a process has open, or a pipe that it can write.
 #[derive(Debug, Clone, Copy)]
 struct Open {
     fd: i32,
     inode: (u64, u64),
+    is_socket: bool,
 }
 
 /// Files that the job may have inherited from a process which hides its descriptors.
@@ -41,7 +42,7 @@ impl Inherited {
     /// Whether the file behind descriptor `fd` of process `pid` has no other user, or its pipe no other writer. It searches all processes.
     pub(super) fn is_private(&self, pid: i32, fd: i32) -> bool {
         let own = open_in(pid).unwrap_or_default();
-        let found = own.iter().find(|open| open.fd == fd);
+        let found = own.iter().find(|open| open.fd == fd && !open.is_socket);
         let Some(Open { inode, .. }) = found.filter(|open| !self.0.contains(&open.inode)) else {
             return false;
         };
@@ -51,8 +52,10 @@ impl Inherited {
                 .iter()
                 .flatten()
                 .any(|open| open.inode == *inode && (*other, open.fd) != (pid, fd));
+            let mut sockets = theirs.iter().flatten().filter(|open| open.is_socket);
+            let may_get_it = sockets.any(|socket| has_queued_descriptors(*other, socket.fd));
             let hides = theirs.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
-            has_it || is_of_job(*other) && (hides || expects_descriptors(*other))
+            has_it || (hides || may_get_it) && is_of_job(*other)
         };
         let proxy = std::process::id().cast_signed();
         !processes().any(|other| other != proxy && may_share(&other))
@@ -73,9 +76,11 @@ fn open_in(pid: i32) -> io::Result<Vec<Open>> {
         // The link has the mode of the descriptor.
         let writes =
             || fs::symlink_metadata(&link).is_ok_and(|link| !link.permissions().readonly());
-        (file.is_file() || file.file_type().is_fifo() && writes()).then(|| Open {
+        let is_socket = file.file_type().is_socket();
+        (is_socket || file.is_file() || file.file_type().is_fifo() && writes()).then(|| Open {
             fd,
             inode: (file.dev(), file.ino()),
+            is_socket,
         })
     };
     Ok(descriptors(pid)?.filter_map(open).collect())

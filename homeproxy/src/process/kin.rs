@@ -1,8 +1,10 @@
 //! How processes are related, as the kernel tells.
 
+use std::os::fd::AsFd;
+
 use sys::proc_text::fdinfo::FdInfo;
 use sys::proc_text::status_field;
-use sys::{process, ptrace};
+use sys::{pidfd, process, ptrace};
 
 /// Returns the process of thread `tid`.
 pub(crate) fn of_thread(tid: i32) -> i32 {
@@ -18,10 +20,9 @@ pub(crate) fn of_thread(tid: i32) -> i32 {
 
 /// Returns the parent of a process; 0: that has ended.
 pub(crate) fn parent(pid: i32) -> i32 {
-    let status = sys::proc_text::status(pid);
-    status_field(&status, "PPid:")
-        .and_then(|parent| parent.parse().ok())
-        .unwrap_or(0)
+    // From Linux 6.13 on a pidfd tells, which spares the kernel the whole text of `status`.
+    let told = pidfd::open(pid).and_then(|process| pidfd::parent(process.as_fd()));
+    told.unwrap_or_else(|_| sys::proc_text::status_number(pid, "PPid:").unwrap_or(0))
 }
 
 /// Returns which of the processes `others` has the same memory as process `pid`: clone(2) with
@@ -45,5 +46,10 @@ pub(crate) fn is_of_job(pid: i32) -> bool {
 pub(crate) fn expects_descriptors(pid: i32) -> bool {
     let is_socket = |link: &std::path::Path| link.to_string_lossy().starts_with("socket:");
     let mut sockets = sys::proc_text::links(pid).filter(|(_, link)| is_socket(link));
-    sockets.any(|(fd, _)| FdInfo::of(pid, fd).is_ok_and(|info| info.has_queued_descriptors()))
+    sockets.any(|(fd, _)| has_queued_descriptors(pid, fd))
+}
+
+/// The same for its socket `fd`.
+pub(crate) fn has_queued_descriptors(pid: i32, fd: i32) -> bool {
+    FdInfo::of(pid, fd).is_ok_and(|info| info.has_queued_descriptors())
 }
