@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::fs::{File, Metadata};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Mutex;
 
@@ -10,6 +11,8 @@ use memchr::memmem;
 use object::read::elf::ElfFile64;
 use object::{Endianness, Object, ObjectSection, ObjectSymbol, ReadCache};
 use sys::thread::lock;
+
+use crate::process::new_program;
 
 /// Largest executable that is checked: its symbols are read into memory.
 const EXECUTABLE_BYTES_MAX: u64 = 256 << 20;
@@ -21,15 +24,15 @@ type Identity = (u64, u64, u64, (i64, i64));
 
 /// Functions of interest that an executable imports.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Imports {
+pub(crate) struct Imports {
     /// ptrace(3).
-    ptrace: bool,
+    pub(crate) ptrace: bool,
     /// LeakSanitizer.
-    leak_check: bool,
+    pub(crate) leak_check: bool,
     /// getcpu(2), or restartable sequences.
     cpu_number: bool,
-    /// The event loop of libuv, directly or by Node's library.
-    libuv: bool,
+    /// The event loop of libuv, directly or by Node's library. A static Node shows that only by its name.
+    pub(crate) libuv: bool,
 }
 
 /// Executables that a job has run, and what they import. A check takes long, and processes wait for
@@ -64,37 +67,33 @@ impl Known {
         self.imports(pid).cpu_number
     }
 
-    /// Returns whether that program has libuv. A static Node shows that only by its name.
+    /// Returns whether that program has libuv.
     pub(crate) fn has_libuv(&self, pid: i32) -> bool {
-        let path = || std::fs::read_link(format!("/proc/{pid}/exe"));
-        self.imports(pid).libuv || path().is_ok_and(|path| path.ends_with("node"))
+        self.imports(pid).libuv
     }
 
-    /// Whether those answers for process `pid` need no read of its executable.
-    pub(crate) fn knows(&self, pid: i32) -> bool {
-        let metadata = std::fs::metadata(format!("/proc/{pid}/exe")).ok();
-        let identity = metadata.as_ref().and_then(identity);
-        identity.is_none_or(|identity| lock(&self.0).contains_key(&identity))
+    /// Returns the imports of an executable `file`, unless it has to be read for them.
+    pub(crate) fn remembered(&self, file: Option<&Metadata>) -> Option<Imports> {
+        match file.and_then(identity) {
+            Some(identity) => lock(&self.0).get(&identity).copied(),
+            None => Some(Imports::default()),
+        }
     }
 
-    /// Reads that executable, so that they do not.
-    pub(crate) fn learn(&self, pid: i32) {
-        self.imports(pid);
-    }
-
-    fn imports(&self, pid: i32) -> Imports {
-        let file = File::open(format!("/proc/{pid}/exe"));
-        file.map(|file| self.look(file)).unwrap_or_default()
+    /// Returns the imports of the program of process `pid`, and remembers them.
+    pub(crate) fn imports(&self, pid: i32) -> Imports {
+        let read = || Some(self.look(File::open(format!("/proc/{pid}/exe")).ok()?));
+        let known = self.remembered(new_program::executable(pid).as_ref());
+        known.or_else(read).unwrap_or_default()
     }
 
     fn look(&self, file: File) -> Imports {
         let Some(identity) = file.metadata().ok().as_ref().and_then(identity) else {
             return Imports::default();
         };
-        if let Some(known) = lock(&self.0).get(&identity) {
-            return *known;
-        }
-        let imports = imports_of(file);
+        let path = std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()));
+        let mut imports = imports_of(file);
+        imports.libuv |= path.is_ok_and(|path| path.ends_with("node"));
         let mut known = lock(&self.0);
         if known.len() >= KNOWN_MAX {
             known.clear();
@@ -151,12 +150,12 @@ mod tests {
         let known = Known::default();
         // This program must import ptrace(3) itself. There is no process 0.
         assert!(sys::ptrace::registers(0).is_err());
-        // The second round finds them remembered.
-        for _ in 0..2 {
-            let own = known.look(File::open("/proc/self/exe")?);
-            assert!(own.ptrace && !own.leak_check);
-            assert_eq!(known.look(File::open("/bin/sh")?), Imports::default());
-        }
+        let file = std::fs::metadata("/proc/self/exe")?;
+        assert_eq!(known.remembered(Some(&file)), None);
+        let own = known.look(File::open("/proc/self/exe")?);
+        assert!(own.ptrace && !own.leak_check);
+        assert_eq!(known.remembered(Some(&file)), Some(own));
+        assert_eq!(known.look(File::open("/bin/sh")?), Imports::default());
         assert_eq!(lock(&known.0).len(), 2);
         Ok(())
     }

@@ -112,13 +112,15 @@ impl Features {
             Question::Program(program) => match self.checkpoints.take_restart() {
                 Some(restart) => {
                     // The slots have to know the first process before it forks the others.
-                    self.placement.note_restart(program.pid());
+                    self.placement.note_restart(&program);
                     let pids = self.checkpoints.restart(core, program, restart);
                     self.placement.send_to_job_node(core, &pids);
                 }
                 None => {
-                    if !self.job.setup.quiet {
-                        crate::setuid::explain(program.pid());
+                    if !self.job.setup.quiet
+                        && let Some(file) = &program.new.file
+                    {
+                        crate::setuid::explain(program.pid(), file);
                     }
                     self.placement.place(core, program);
                 }

@@ -41,6 +41,7 @@ use sys::invocation::Invocation;
 use crate::accounting::idle_time::Cause;
 use crate::hosts::logins::Demand;
 use crate::inbox::Inbox;
+use crate::process::new_program::NewProgram;
 use counters::Counters;
 pub(crate) use lineage::Nature;
 use plan::Plan;
@@ -92,6 +93,8 @@ struct Process {
     role: Option<Role>,
     /// Until its first execve: the tool that has forked it.
     forked_by: Option<(i32, Role)>,
+    /// Its program, until that has its plan.
+    new: Option<Arc<NewProgram>>,
     plan: Option<Plan>,
     files: UserFiles,
     /// The CPUs of the named host, if its program starts there and counts them.
@@ -316,12 +319,19 @@ impl Parallelism {
     }
 
     /// Process `pid` is stopped at its execve. Returns whether it has to wait until [`take_ready`](Self::take_ready) names it.
-    pub(crate) fn executed(&mut self, pid: i32, can_wait: bool) -> bool {
+    pub(crate) fn executed(&mut self, pid: i32, new: &Arc<NewProgram>, can_wait: bool) -> bool {
+        self.processes.entry(pid).or_default().new = Some(Arc::clone(new));
+        self.plan_or_wait(pid, can_wait)
+    }
+
+    /// Plans that program, at first and again after each wait for files or logins. Returns whether it waits.
+    fn plan_or_wait(&mut self, pid: i32, can_wait: bool) -> bool {
         let mut process = self.processes.remove(&pid).unwrap_or_default();
         (process.role, process.host_cpus) = (None, None);
         let mut scope = process.scope.clone();
         self.note_misses(&mut process, can_wait);
-        let mut plan = self.plan(pid, &mut scope, &process.files);
+        let new = process.new.as_deref();
+        let mut plan = new.and_then(|new| self.plan(pid, new, &mut scope, &process.files));
         if self.awaits_files(pid, &mut process) {
             self.processes.insert(pid, process);
             return true;
@@ -345,7 +355,7 @@ impl Parallelism {
                 }
             }
         }
-        (process.scope, process.plan) = (scope, plan);
+        (process.scope, process.plan, process.new) = (scope, plan, None);
         let forked_by = process.forked_by.take();
         self.processes.insert(pid, process);
         match forked_by {
@@ -398,7 +408,7 @@ impl Parallelism {
             match self.waiting.get(pid) {
                 Some(Wait::ForFiles) => self.take_files(*pid),
                 Some(Wait::ForLogins) if must_start || !self.awaits_logins() => {
-                    !self.executed(*pid, !must_start)
+                    !self.plan_or_wait(*pid, !must_start)
                 }
                 _ => must_start || self.is_due(*pid),
             }

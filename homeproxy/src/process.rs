@@ -6,5 +6,6 @@ pub(crate) mod deputy;
 pub(crate) mod former_body;
 pub(crate) mod guest_clock;
 pub(crate) mod kin;
+pub(crate) mod new_program;
 pub(crate) mod parts;
 pub(crate) mod write_errors;

@@ -1,6 +1,6 @@
 //! A traced process gains no privileges from a setuid file, execve(2). sudo and its like then blame the file system.
 
-use std::fs;
+use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 
 use nix::sys::statvfs::{FsFlags, statvfs};
@@ -11,9 +11,9 @@ use crate::user_message;
 /// Setuid programs whose usual use needs no privileges.
 const WORK_WITHOUT: [&str; 3] = ["mount", "ping", "ping6"];
 
-/// Tells the user if the program that process `pid` has just executed would have privileges outside the job, and has none.
-pub(crate) fn explain(pid: i32) {
-    if let Some(name) = denied_program(pid) {
+/// Tells the user if the executable `file` that process `pid` has just executed would have privileges outside the job, and has none.
+pub(crate) fn explain(pid: i32, file: &Metadata) {
+    if let Some(name) = denied_program(pid, file) {
         let text = format!(
             "{name} is setuid, but gains no privileges within a job, which is traced: run it outside of mosexec"
         );
@@ -21,11 +21,9 @@ pub(crate) fn explain(pid: i32) {
     }
 }
 
-fn denied_program(pid: i32) -> Option<String> {
+fn denied_program(pid: i32, file: &Metadata) -> Option<String> {
+    (file.mode() & libc::S_ISUID != 0).then_some(())?;
     let program = format!("/proc/{pid}/exe");
-    let file = fs::metadata(&program)
-        .ok()
-        .filter(|file| file.mode() & libc::S_ISUID != 0)?;
     let status = proc_text::status(pid);
     let effective: u32 = status_field(&status, "Uid:")?
         .split_whitespace()

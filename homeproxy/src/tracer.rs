@@ -470,8 +470,8 @@ impl Tracer {
 }
 
 /// Returns the tracing options of a new program at home. Most need not stop at their end.
-fn options_at_home(job: &Job, stops_at_end: bool) -> i32 {
-    if job.journal.keeps_statistics() || stops_at_end {
+fn options_at_home(stops_at_end: bool) -> i32 {
+    if stops_at_end {
         HOME_OPTIONS
     } else {
         HOME_OPTIONS & !options::EXIT

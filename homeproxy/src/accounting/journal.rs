@@ -154,7 +154,7 @@ impl Journal {
             .map_or_else(Vec::new, |life| life.earlier.clone().into())
     }
 
-    /// Reads and records the CPU time of a process that is about to end, as far as that was asked for.
+    /// Reads and records the CPU time of a process that is ending or a zombie, as far as that was asked for.
     pub(crate) fn sample_cpu_time(&self, pid: i32) {
         let mut used = CpuUse::default();
         if self.is_profiled {

@@ -9,6 +9,7 @@ use super::table::Found;
 use super::user_files::UserFiles;
 use super::wish::Wish;
 use super::{Parallelism, counters, make, probe};
+use crate::process::new_program::NewProgram;
 
 /// A program that has not started.
 pub(super) struct Plan {
@@ -50,9 +51,18 @@ impl Plan {
 
 impl Parallelism {
     /// Returns `None` if the program of process `pid` starts as it is. Updates its `scope`.
-    pub(super) fn plan(&mut self, pid: i32, scope: &mut Scope, files: &UserFiles) -> Option<Plan> {
+    pub(super) fn plan(
+        &mut self,
+        pid: i32,
+        new: &NewProgram,
+        scope: &mut Scope,
+        files: &UserFiles,
+    ) -> Option<Plan> {
         let changes = std::mem::take(&mut scope.changes);
-        let mut call = Invocation::arguments_of(pid).ok()?;
+        let mut call = Invocation {
+            arguments: new.arguments.clone(),
+            environment: Vec::new(),
+        };
         let words = call.words();
         let mut found = self.table.find(&words);
         found.retain(|found| self.features.proves(pid, found, &words));

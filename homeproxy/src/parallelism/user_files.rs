@@ -75,13 +75,13 @@ impl Parallelism {
             return true;
         };
         let Some(errand) = &files.errand else {
-            return !self.executed(pid, false);
+            return !self.plan_or_wait(pid, false);
         };
         let Some(findings) = errand.take() else {
             return false;
         };
         files.texts.extend(findings.texts);
         self.features.learn(findings.searches);
-        !self.executed(pid, true)
+        !self.plan_or_wait(pid, true)
     }
 }

@@ -27,6 +27,7 @@ use crate::launch::Launcher;
 use crate::migration::to_host::family;
 use crate::parallelism::Parallelism;
 use crate::process::deputy::Deputy;
+use crate::process::new_program::NewProgram;
 
 /// A process is sampled again after a third of its age, but within these bounds.
 const INTERVAL_MIN: Duration = Duration::from_millis(15);
@@ -212,9 +213,14 @@ impl Sampler {
     }
 
     /// Process `pid` is stopped at its execve. Returns where its program starts, unless it needs a slot.
-    pub(super) fn executed(&mut self, pid: i32, birth: &Birth) -> Option<Decision> {
+    pub(super) fn executed(
+        &mut self,
+        pid: i32,
+        new: &NewProgram,
+        birth: &Birth,
+    ) -> Option<Decision> {
         let program = if self.samples_all {
-            program(pid)
+            program(pid, new)
         } else {
             Default::default()
         };
@@ -451,13 +457,11 @@ fn on_grid(now: Instant, interval: Duration, origin: Instant) -> Instant {
 }
 
 /// The program that process `pid` has executed.
-fn program(pid: i32) -> Program {
+fn program(pid: i32, new: &NewProgram) -> Program {
     let executable = std::fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
-    let words = sys::proc_text::bytes(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let words = words.strip_suffix(&[0]).unwrap_or(&words);
-    let arguments = words.split(|byte| *byte == 0).skip(1).take(ARGUMENTS_MAX);
+    let arguments = new.arguments.iter().skip(1).take(ARGUMENTS_MAX);
     Program::new(
         executable.as_os_str().as_encoded_bytes(),
-        &Vec::from_iter(arguments),
+        &Vec::from_iter(arguments.map(Vec::as_slice)),
     )
 }

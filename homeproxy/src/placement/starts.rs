@@ -33,7 +33,7 @@ impl Placement {
         match self
             .parallelism
             .as_mut()
-            .is_some_and(|all| all.executed(pid, can_wait))
+            .is_some_and(|all| all.executed(pid, &program.new, can_wait))
         {
             true => self.keep_waiting(core, program),
             false => self.place_now(core, program),
@@ -41,9 +41,10 @@ impl Placement {
     }
 
     /// Tells the slots of a command that is replaced by a checkpoint.
-    pub(crate) fn note_restart(&mut self, pid: i32) {
+    pub(crate) fn note_restart(&mut self, program: &Program) {
         self.sampler.executed(
-            pid,
+            program.pid(),
+            &program.new,
             &Birth {
                 is_command: true,
                 ..Birth::default()
@@ -83,7 +84,7 @@ impl Placement {
             named_host: wide.as_ref().map(|(host, _)| node_id(host.node)),
             ..birth_of(&program)
         };
-        let decision = self.sampler.executed(pid, &birth);
+        let decision = self.sampler.executed(pid, &program.new, &birth);
         let decision = decision.or_else(|| self.sampler.take_start(pid, self.parallelism.as_ref()));
         let at = match (decision.map(|it| it.why), wide, program.deputy()) {
             (Some(Why::NamedHost), Some((host, name)), _) => {

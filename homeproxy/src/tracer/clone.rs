@@ -58,7 +58,9 @@ impl Tracer {
                         true => self.watch_calls(child),
                         false => self.watch_attacher(child),
                     }
-                    self.watch_for_rings(child, pid);
+                    if self.job.debuggers.has_libuv(pid) {
+                        self.watch_for_rings(child, pid);
+                    }
                 }
             }
         }

@@ -41,7 +41,6 @@ impl Tracer {
         {
             self.tell(Event::Ending { pid: tid });
         }
-        self.note_cpu_time(tid);
         let leader = self.tracees.get_mut(&tid).and_then(|tracee| {
             tracee.exiting = Some(status);
             tracee.thread.clone().filter(|_| tracee.pid == tid)
@@ -134,14 +133,9 @@ impl Tracer {
         Some(tid)
     }
 
-    /// Records the CPU time of process `pid`, if there is one that has not ended.
-    fn note_cpu_time(&self, pid: i32) {
-        self.job.journal.sample_cpu_time(pid);
-    }
-
     /// Has the statistics of the command written, which ends with `status`.
     pub(super) fn report(&mut self, status: i32) {
-        self.note_cpu_time(self.command);
+        self.job.journal.sample_cpu_time(self.command);
         self.ask(Question::Report(status));
     }
 }

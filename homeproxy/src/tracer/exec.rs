@@ -23,7 +23,9 @@ use super::migration::to_host::stays;
 use super::resume::Resume;
 use super::{Event, HOME_OPTIONS, Program, Question, Result, Start, Tracer, options_at_home};
 use crate::accounting::fact::Fact;
+use crate::debuggers::Imports;
 use crate::process::guest_clock::GuestClock;
+use crate::process::new_program::NewProgram;
 use crate::process::parts::{Handover, Parts};
 use crate::user_message;
 
@@ -41,23 +43,25 @@ impl Tracer {
     pub(super) fn executed(&mut self, pid: i32) -> Result<()> {
         // A guest's program most likely leaves home, and cannot wait later without becoming one of home's.
         let leaves = self.deputy(pid).is_some() && !self.has_digest(pid);
-        let needs_file = leaves || !self.job.debuggers.knows(pid);
+        let new = NewProgram::of(pid);
+        let needs_file = leaves || self.job.debuggers.remembered(new.file.as_ref()).is_none();
         // The kernel never reports the end of another thread that has made the call, so that cannot wait.
         if needs_file && ptrace::event_message(pid)? as i32 == pid {
             return self.after_reading(pid, leaves, move |tracer, pinned| {
-                tracer.ask_where(pid, pinned)
+                tracer.ask_where(pid, new, pinned)
             });
         }
-        self.ask_where(pid, Vec::new())
+        self.ask_where(pid, new, Vec::new())
     }
 
     /// Has the features place the new program of process `pid`.
-    fn ask_where(&mut self, pid: i32, pinned: Vec<Pinned>) -> Result<()> {
+    fn ask_where(&mut self, pid: i32, new: NewProgram, pinned: Vec<Pinned>) -> Result<()> {
         let caller = self.end_former_program(pid)?;
         let was_guest = caller.is_some();
         self.tell(Event::Executed { pid, was_guest });
         self.ask(Question::Program(Program {
             pid,
+            new: Arc::new(new),
             caller,
             pinned,
         }));
@@ -113,6 +117,7 @@ impl Tracer {
         &mut self,
         Program {
             pid,
+            new,
             mut caller,
             pinned,
         }: Program,
@@ -135,6 +140,8 @@ impl Tracer {
         self.has_started = true;
         let (told, parts) = prepare(at.as_deref().ok());
         self.complete_invocation(pid, told);
+        let imports = self.job.debuggers.remembered(new.file.as_ref());
+        let imports = imports.unwrap_or_else(|| self.job.debuggers.imports(pid));
         match at {
             Ok(host) if caller.is_none() && pinned.is_empty() && !self.has_digest(pid) => {
                 self.adopt_at_home(pid, None, "its program is read");
@@ -143,10 +150,10 @@ impl Tracer {
                         Some(_) => Err(Reason::StoppedAtExecve),
                         None => host.check().map(|()| host),
                     };
-                    tracer.begin_program(pid, None, Start { at, stops_at_end }, parts)
+                    tracer.begin_program(pid, None, Start { at, stops_at_end }, imports, parts)
                 })
             }
-            at => self.begin_program(pid, caller, Start { at, stops_at_end }, parts),
+            at => self.begin_program(pid, caller, Start { at, stops_at_end }, imports, parts),
         }
     }
 
@@ -156,6 +163,7 @@ impl Tracer {
         pid: i32,
         caller: Option<Arc<DeputyThread>>,
         Start { at, stops_at_end }: Start,
+        imports: Imports,
         parts: Parts,
     ) -> Result<()> {
         let at = at.map_err(|reason| ImageError::Stays { pid, reason });
@@ -207,17 +215,19 @@ impl Tracer {
                         return Ok(());
                     }
                 }
-                if self.job.debuggers.checks_leaks(pid) {
+                if imports.leak_check && self.job.debuggers.checks_leaks(pid) {
                     self.job.journal.record(pid, Fact::Released);
                     self.forget(pid);
                     return ptrace::detach(pid, 0);
                 }
-                ptrace::set_options(
-                    pid,
-                    options_at_home(&self.job, stops_at_end || pid == self.command),
-                )?;
+                ptrace::set_options(pid, options_at_home(stops_at_end || pid == self.command))?;
+                if let Some(process) = self.processes.get_mut(pid) {
+                    process.can_trace.get_or_insert(imports.ptrace);
+                }
                 self.watch_attacher(pid);
-                self.watch_for_rings(pid, pid);
+                if imports.libuv {
+                    self.watch_for_rings(pid, pid);
+                }
                 self.resume(pid, Resume::Run)
             }
         }

@@ -24,7 +24,7 @@ impl Core {
         self.obey_orders(&mut features);
         loop {
             while let Ok(Some((tid, change))) =
-                ptrace::next_change(|child| self.0.observe_parent(child))
+                ptrace::next_change(|child| self.0.before_reaping(child))
             {
                 recorder::event!("stop {tid} {change:?}");
                 match change {

@@ -17,6 +17,7 @@ use crate::hosts::Host;
 use crate::inbox::{Request, Returned};
 use crate::process::captured::Captured;
 use crate::process::deputy::{Deputy, DeputyThread};
+use crate::process::new_program::NewProgram;
 use crate::shared_files::attachers::Attached;
 
 /// A part of the home proxy that runs on the tracer's thread, keeps its own state, and acts through [`Core`].
@@ -167,6 +168,7 @@ pub(crate) enum Question {
 #[must_use = "the process stays stopped"]
 pub(crate) struct Program {
     pub(super) pid: i32,
+    pub(crate) new: Arc<NewProgram>,
     /// The thread that has made the call, if it is a deputy's.
     pub(super) caller: Option<Arc<DeputyThread>>,
     /// The digests of its files, if they have been read for it.

@@ -47,12 +47,9 @@ impl PlainLoops {
 }
 
 impl Tracer {
-    /// Watches a new program or thread if it has libuv, unless the job stays at home.
+    /// Watches a new program or thread that has libuv, unless the job stays at home.
     pub(super) fn watch_for_rings(&mut self, tid: i32, pid: i32) {
-        if self.job.setup.kept != Kept::Home
-            && self.job.debuggers.has_libuv(pid)
-            && self.plain_loops.may_want_ring(pid)
-        {
+        if self.job.setup.kept != Kept::Home && self.plain_loops.may_want_ring(pid) {
             self.watch_next(
                 tid,
                 if tid == pid {

@@ -43,7 +43,7 @@ impl Tracer {
         let job = Arc::clone(&self.job);
         let read = move || {
             recorder::event!("read the program of {pid}");
-            job.debuggers.learn(pid);
+            job.debuggers.imports(pid);
             match leaves {
                 true => pin_all(pid, &job.digests),
                 false => Vec::new(),

@@ -70,7 +70,7 @@ impl Socket {
             // By its name first: closing a copy of a file may wait for its server.
             std::fs::read_link(format!("/proc/{tid}/fd/{}", fd as i32))
                 .ok()
-                .filter(|name| name.is_relative())?;
+                .filter(|name| name.to_string_lossy().starts_with("socket:"))?;
             let file = descriptor_of(tid, fd as i32)?;
             getsockopt(&file, sockopt::SockType).ok()?;
             Some(Socket { file, direction })
