@@ -1,18 +1,19 @@
 #!/usr/bin/env bash
-# Measures the figures of docs/reference/performance.md. Needs root, two cores, an idle machine and about three hours.
+# Measures the figures of docs/reference/performance.md, and further builds against home alone.
+# Needs root, two cores, an idle machine and about three hours.
 #
-#   all.sh [SECTION]...    census width server processors real two home guest calls options moves
+#   all.sh [SECTION]...    census width server processors real alone two home guest calls options moves
 set -euo pipefail
 cd "$(dirname "$0")/.."
 fail() { printf 'all.sh: %s\n' "$*" >&2; exit 2; }
-sections=(census width server processors real two home guest calls options moves)
+sections=(census width server processors real alone two home guest calls options moves)
 [ $# -gt 0 ] || set -- "${sections[@]}"
 for section; do
     [[ " ${sections[*]} " = *" $section "* ]] || fail "there is no section $section; sections: ${sections[*]}"
 done
 [ "$(id -u)" = 0 ] || fail 'the emulated nodes need network namespaces and cgroups: run this as root'
 missing=
-for package in distcc gcc iproute2 make nftables openssh-server python3-pandas python3-sklearn sshfs xz-utils; do
+for package in distcc distcc-pump gcc iproute2 make nftables openssh-server python3-pandas python3-sklearn sshfs xz-utils; do
     [[ $(dpkg-query -Wf '${db:Status-Status}' "$package" 2> /dev/null) = installed* ]] || missing+=" $package"
 done
 [ -z "$missing" ] || fail "missing packages: apt-get install$missing"
@@ -33,6 +34,10 @@ over() { run homenode-bench-cable "$@"; }
 lan=--cable=2,1000 wan=--cable=20,100
 
 section_real() { run homenode-bench-real linux --nodes 8 --ways ideal,first,again; }
+section_alone() {
+    run homenode-bench-real debian --nodes 2 --ways alone,first
+    run homenode-bench-real linux leveldb --nodes 2 --ways alone,first,again,distcc,pump
+}
 section_server() { run homenode-bench-real --server ripgrep --ways ideal,first,again; }
 section_processors() { run bench/processors.py target/release/mosexec; }
 section_width() { run homenode-bench-real --width --turns 3; }
