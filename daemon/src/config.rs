@@ -66,6 +66,9 @@ pub struct Config {
     /// Seconds for which they wait for a silent host, as with `mosexec --host-timeout`.
     #[serde(deserialize_with = "host_timeout")]
     pub host_timeout: Option<u64>,
+    /// For how long a container of whole jobs waits for the next one. Only mosexec uses it.
+    #[serde(deserialize_with = "node::linger::deserialize")]
+    pub linger: Option<std::time::Duration>,
     /// Nodes that only confined jobs may use; `*`: all.
     pub confine: Vec<String>,
     /// What confined jobs get. mosexec reads that itself.
@@ -106,6 +109,8 @@ pub struct Guests {
     pub cache_mib: u32,
     /// Minutes for which guests are kept while their home does not answer, as when it sleeps.
     pub keep_minutes: u32,
+    /// Whether members may run whole jobs here.
+    pub whole: bool,
 }
 
 /// Decisions about where programs run.
@@ -137,6 +142,7 @@ impl Default for Config {
             processor: None,
             survive: false,
             host_timeout: None,
+            linger: None,
             confine: Vec::new(),
             ssh: Vec::new(),
             tool: Vec::new(),
@@ -154,6 +160,7 @@ impl Default for Guests {
             jobs_max: 256,
             cpus: None,
             nice: 5,
+            whole: false,
             cache_mib: 4096,
             keep_minutes: 120,
         }

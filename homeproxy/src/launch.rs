@@ -195,6 +195,7 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
         post_copy: setup.post_copy,
         user: None,
         hosting: None,
+        whole: None,
         // A daemon sets its own.
         storage: Storage {
             directory: job.cache.clone(),

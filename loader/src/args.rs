@@ -26,9 +26,38 @@ const DIAGNOSIS: &str = "Diagnosis";
 const TUNING: &str = "Tuning";
 const TESTING: &str = "Testing";
 
+/// The options that are about single processes, or that a container cannot obey.
+const NOT_FOR_WHOLE: [&str; 24] = [
+    "best",
+    "spare_home",
+    "home",
+    "slurm",
+    "confine",
+    "lock",
+    "allowed",
+    "processor",
+    "no_write_behind",
+    "survive",
+    "host_timeout",
+    "checkpoint",
+    "restart",
+    "timeline",
+    "together",
+    "apart",
+    "pre_copy",
+    "no_post_copy",
+    "no_read_ahead",
+    "path_cache",
+    "memory_per_node",
+    "shuffle",
+    "move_at",
+    "later_min",
+];
+
 const EXAMPLES: &str = "\
 Examples:
   mosexec -v --ssh bigbox ./compute   run on a machine that has sshd
+  mosexec --whole --ssh bigbox make   run the whole job there, with your files
   mosexec -j make                     use the cores of all nodes
   mosexec --embedded 2 --on 2 ls      try it on this machine, without a cluster";
 
@@ -54,6 +83,13 @@ pub(crate) struct Args {
     #[arg(short, long, value_name = "N", require_equals = true, conflicts_with_all = ["home", "restart"])]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(JOBS_MAX)), help_heading = WHERE)]
     pub(crate) jobs: Option<Option<u32>>,
+    /// Run the whole job on one host, with this machine's files
+    #[arg(long, conflicts_with_all = NOT_FOR_WHOLE, help_heading = WHERE)]
+    pub(crate) whole: bool,
+    /// How long the container of --whole waits for the next job, such as 0, 90s or 2h [default: 10m]
+    #[arg(long, value_name = "TIME", requires = "whole", value_parser = node::linger::parse)]
+    #[arg(help_heading = WHERE, hide_short_help = true)]
+    pub(crate) linger: Option<std::time::Duration>,
     /// Start each program on the node where it finishes soonest
     #[arg(long, help_heading = WHERE, hide_short_help = true)]
     best: bool,
@@ -253,6 +289,27 @@ impl Args {
     /// The node of `--on`, unless it is a private one.
     pub(crate) fn named_host(&self) -> Option<&String> {
         self.on.as_ref().filter(|_| self.embedded.is_none())
+    }
+
+    /// Returns the host that a whole job is to run on.
+    pub(crate) fn host_of_whole(&self) -> anyhow::Result<whole::Wanted> {
+        Ok(match (&self.on, self.embedded) {
+            (_, Some(nodes)) => {
+                match self.on.as_ref().map_or(Ok(nodes.min(HOME_NODE + 1)), |_| {
+                    self.private_place().map(|place| place.node)
+                })? {
+                    HOME_NODE => bail!(
+                        "--whole needs another node than home, which is node 1: use --embedded 2"
+                    ),
+                    node => whole::Wanted::Embedded(node),
+                }
+            }
+            (Some(name), None) if self.ssh.is_empty() => whole::Wanted::Named(name.clone()),
+            (Some(name), None) if self.ssh.contains(name) => whole::Wanted::Ssh(vec![name.clone()]),
+            (Some(name), None) => bail!("there is no node {name}; nodes: {}", self.ssh.join(", ")),
+            (None, None) if self.ssh.is_empty() => whole::Wanted::Usual,
+            (None, None) => whole::Wanted::Ssh(self.ssh.clone()),
+        })
     }
 
     /// Whether the command can start before anything is known of other nodes.

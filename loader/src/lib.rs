@@ -14,6 +14,7 @@ mod jobs;
 mod namespaces;
 mod proxy;
 mod stand_in;
+mod whole_job;
 
 use std::ffi::CString;
 use std::os::unix::ffi::OsStringExt;
@@ -39,6 +40,7 @@ pub fn command() -> clap::Command {
 
 /// Runs the program, which has this `version`.
 pub fn main(version: &'static str) -> ! {
+    whole_job::serve_if_deputy().inspect(|code| exit(*code));
     let mut args = command()
         .version(version)
         .try_get_matches_from(jobs::respell(std::env::args_os().collect()))
@@ -48,6 +50,13 @@ pub fn main(version: &'static str) -> ! {
             let _ = error.print();
             exit(if error.use_stderr() { FAILED } else { 0 })
         });
+    if args.whole && !whole::is_within() {
+        exit(
+            whole_job::run(&args)
+                .inspect_err(|error| eprintln!("mosexec: {error:#}"))
+                .unwrap_or(FAILED),
+        );
+    }
     let started = match args.restart.clone() {
         Some(path) => restart(&mut args, &path),
         None => proxy::start(&args, false, None),

@@ -174,7 +174,7 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
 
 /// Whether this process belongs to a running job. Any other tracer is an error.
 fn is_within_job() -> anyhow::Result<bool> {
-    if process::is_guest() {
+    if process::is_guest() || whole::is_within() {
         return Ok(true);
     }
     match tracer()? {
@@ -184,6 +184,11 @@ fn is_within_job() -> anyhow::Result<bool> {
         ),
         proxy => Ok(proxy.is_some()),
     }
+}
+
+/// Whether this process belongs to a job that has a home proxy.
+pub(crate) fn is_within_ordinary_job() -> bool {
+    is_within_job().unwrap_or(false)
 }
 
 fn warn_if_alone(args: &Args, cluster: Option<&Cluster>) {

@@ -53,6 +53,7 @@
 //! | | `procfs` | home's questions for `/proc/PID` |
 //! | | `dispatch` | the stages of a call |
 //! | | `tracer` | the one thread that traces all bodies |
+//! | another role | `container` | a runtime that serves whole jobs, and uses nothing of the above but the ways home |
 
 mod answers;
 mod arrival;
@@ -62,6 +63,7 @@ mod clock_sync;
 mod clone;
 mod closing;
 mod coherence;
+mod container;
 mod cpu_limit;
 mod cpus;
 mod delegation_threads;
@@ -136,6 +138,9 @@ fn run() -> anyhow::Result<()> {
     match std::env::args_os().nth(1) {
         Some(role) if role == files::large::server::ROLE => return files::large::server::run(),
         Some(role) if role == node::supervisor_process::CHECK => return check(),
+        Some(role) if role == node::supervisor_process::CHECK_WHOLE => {
+            return container::check(is_root());
+        }
         _ => {}
     }
     let mut line = String::new();
@@ -145,6 +150,9 @@ fn run() -> anyhow::Result<()> {
         .context("read the setup; a home proxy starts this program")?;
     let mut setup: RuntimeSetup = serde_json::from_str(&line).context("the setup is malformed")?;
     protocol::log::start(setup.log.as_deref());
+    if setup.whole.is_some() {
+        return container::run(setup, is_root());
+    }
     recorder::start(&format!("node{}", setup.node));
     sys::features::check(sys::features::Where::Host).map_err(anyhow::Error::msg)?;
     sys::processor::agrees(&setup.processor, &sys::processor::features())

@@ -18,6 +18,16 @@ const UNITS: [(&str, u64); 6] = [
 /// # Errors
 /// In words, what is expected.
 pub fn parse(text: &str) -> Result<u64, String> {
+    let seconds = seconds(text).or(text
+        .trim()
+        .eq_ignore_ascii_case("forever")
+        .then_some(FOREVER));
+    let least = protocol::contact::SILENT_AFTER.as_secs();
+    seconds.filter(|seconds| *seconds >= least).ok_or_else(|| format!("expected a time of at least {least} seconds, such as 90s, 15m or 2h, or the word forever"))
+}
+
+/// Returns the seconds of a number with a unit, or without.
+pub fn seconds(text: &str) -> Option<u64> {
     let text = text.trim().to_ascii_lowercase();
     let in_unit = |(unit, seconds): (&str, u64)| {
         text.strip_suffix(unit)?
@@ -26,12 +36,7 @@ pub fn parse(text: &str) -> Result<u64, String> {
             .ok()?
             .checked_mul(seconds)
     };
-    let seconds = UNITS
-        .into_iter()
-        .find_map(in_unit)
-        .or((text == "forever").then_some(FOREVER));
-    let least = protocol::contact::SILENT_AFTER.as_secs();
-    seconds.filter(|seconds| *seconds >= least).ok_or_else(|| format!("expected a time of at least {least} seconds, such as 90s, 15m or 2h, or the word forever"))
+    UNITS.into_iter().find_map(in_unit)
 }
 
 /// Returns a finite time in the largest unit that keeps its seconds.

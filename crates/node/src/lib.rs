@@ -29,6 +29,7 @@ pub mod compilers;
 pub mod config_file;
 pub mod host_timeout;
 pub mod lacks;
+pub mod linger;
 pub mod listen;
 pub mod progress;
 pub mod release;

@@ -24,6 +24,23 @@ pub fn set_variables(variables: &[(&str, impl AsRef<std::ffi::OsStr>)]) {
     }
 }
 
+/// Replaces the whole environment, which the next program gets, by these entries of the form `NAME=VALUE`.
+///
+/// # Panics
+/// As [`set_variables`].
+pub fn set_environment(entries: Vec<CString>) {
+    unsafe extern "C" {
+        static mut environ: *mut *mut libc::c_char;
+    }
+    process::assert_alone();
+    let pointers = entries
+        .into_iter()
+        .map(CString::into_raw)
+        .chain([std::ptr::null_mut()]);
+    // SAFETY: there is no other thread, the list ends with NULL, and neither it nor its strings are ever freed.
+    unsafe { environ = Vec::from_iter(pointers).leak().as_mut_ptr() };
+}
+
 /// Replaces the program, as execvp(3): searches `PATH` for names without a
 /// slash, hands scripts without `#!` to the shell. Returns only on failure.
 pub fn replace(command: &[CString]) -> io::Error {

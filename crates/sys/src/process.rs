@@ -188,6 +188,15 @@ pub fn close_from(first: u32) {
     unsafe { libc::syscall(libc::SYS_close_range, first, u32::MAX, 0) };
 }
 
+/// Has the next exec close every descriptor that is open now.
+pub fn close_all_on_exec() -> io::Result<()> {
+    for fd in crate::proc_text::numbers_in("/proc/self/fd".to_owned())? {
+        // SAFETY: no pointers are passed, and the descriptor stays open.
+        unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) };
+    }
+    Ok(())
+}
+
 /// Lets `tracer` trace us where Yama restricts it (ptrace_scope 1).
 pub fn allow_tracer(tracer: i32) {
     // SAFETY: no pointers are passed. EINVAL without Yama: nothing to allow.

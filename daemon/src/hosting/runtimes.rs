@@ -104,10 +104,15 @@ fn launch(
     if let Some(why) = release::difference((home, setup.version), (&own, JOBS_VERSION)) {
         bail!(why);
     }
-    if let Some(why) = &daemon.unable {
+    if let Some(why) = daemon.unable.as_ref().filter(|_| setup.whole.is_none()) {
         bail!("{why}");
     }
     let guests = &daemon.config.guests;
+    // The user of an ssh host can run any program there anyway.
+    ensure!(
+        setup.whole.is_none() || guests.whole || matches!(daemon.purpose, Purpose::SshHost(_)),
+        "it takes no whole jobs, until its mosd.toml has `whole = true` under [guests]"
+    );
     let mut runtimes = lock(&daemon.runtimes);
     ensure!(
         !daemon.is_closed(),

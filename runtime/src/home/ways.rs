@@ -127,7 +127,7 @@ impl Ways {
     }
 
     /// Opens the first lane, in one attempt: home waits only briefly for a host that starts.
-    pub(super) fn first_lane(self: &Arc<Self>) -> Result<Lane, LaneError> {
+    pub(crate) fn first_lane(self: &Arc<Self>) -> Result<Lane, LaneError> {
         self.let_last(self.open(None)?)
     }
 

@@ -75,6 +75,48 @@ pub struct RuntimeSetup {
     /// Set by the daemon that starts the runtime.
     #[serde(default, skip_serializing_if = "is_default")]
     pub hosting: Option<Hosting>,
+    /// If the runtime is to be a container for whole jobs, the version of what that exchanges with home.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub whole: Option<u16>,
+}
+
+impl RuntimeSetup {
+    /// Returns a setup that turns nothing on. The user has these `ids` at home.
+    pub fn new(
+        home: SocketAddr,
+        secret: String,
+        node: u32,
+        (uid, gid): (u32, u32),
+    ) -> RuntimeSetup {
+        RuntimeSetup {
+            version: 0,
+            home,
+            by_daemon: None,
+            secret,
+            node,
+            uid,
+            gid,
+            log: None,
+            processor: Vec::new(),
+            home_processor: Default::default(),
+            vdso: Vec::new(),
+            guard_pages: false,
+            cpus_below: None,
+            stats: false,
+            times_waits: false,
+            read_ahead: false,
+            resolves_paths: false,
+            write_behind: false,
+            survive: false,
+            timeout_s: None,
+            hard_limits: Vec::new(),
+            post_copy: false,
+            user: None,
+            storage: Storage::default(),
+            hosting: None,
+            whole: None,
+        }
+    }
 }
 
 /// The daemon of a runtime's node, and what that knows of home.

@@ -154,6 +154,8 @@ pub enum Kind {
     AskRecording = 52,
     /// Home to host, likewise: a [question about CPUs](crate::messages::cpus::CpuQuestion).
     AskCpus = 53,
+    /// Either way: messages between home and the container of whole jobs.
+    Whole = 54,
 }
 
 impl Kind {
@@ -223,7 +225,7 @@ mod tests {
             .filter(|n| Kind::from_number(*n).is_some())
             .collect();
         let reserved = [2, 6, 8, 21, 22, 23, 30, 31, 33, 39, 40, 41, 42, 43, 45];
-        let expected = (1..=53).filter(|number| !reserved.contains(number));
+        let expected = (1..=54).filter(|number| !reserved.contains(number));
         assert_eq!(known, expected.collect::<Vec<u16>>());
         assert!(
             known

@@ -1,0 +1,130 @@
+//! Attributes of files and file systems.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+/// A time of the wall clock.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub struct Time {
+    /// Seconds since 1970.
+    pub seconds: i64,
+    /// Nanoseconds within that second.
+    pub nanos: u32,
+}
+
+impl Time {
+    /// Returns the nanoseconds by which this time is later than `other`.
+    pub fn nanos_after(self, other: Time) -> i128 {
+        let nanos = |time: Time| i128::from(time.seconds) * 1_000_000_000 + i128::from(time.nanos);
+        nanos(self) - nanos(other)
+    }
+}
+
+/// The type of a file.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the types of inode(7)")]
+pub enum Kind {
+    #[default]
+    File,
+    Directory,
+    Symlink,
+    Fifo,
+    Socket,
+    CharDevice,
+    BlockDevice,
+}
+
+/// How a file belongs to the user. A container has only the user's ids, and its kernel changes no file of another owner.
+///
+/// `access` is what home grants the user, as the three bits `rwx`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "described above")]
+pub enum Ownership {
+    /// The user owns the file.
+    Own,
+    /// Another user owns the file, but it has to appear as the user's, who may write or rename it.
+    Lent { access: u8 },
+    /// The file appears as nobody's.
+    Foreign { access: u8, is_in_group: bool },
+}
+
+/// Extended attributes by their names.
+pub type Xattrs = BTreeMap<ByteBuf, ByteBuf>;
+
+/// The attributes of a file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the fields of stat(2)")]
+pub struct Attr {
+    pub kind: Kind,
+    /// The permission bits.
+    pub mode: u16,
+    pub ownership: Ownership,
+    /// Id of the mount: no link or rename leads from one to another.
+    pub mount: u64,
+    pub device: u64,
+    pub ino: u64,
+    pub nlink: u32,
+    pub size: u64,
+    pub blocks: u64,
+    pub atime: Time,
+    pub mtime: Time,
+    pub ctime: Time,
+    /// The text of a symbolic link.
+    pub target: ByteBuf,
+    pub xattrs: Xattrs,
+}
+
+impl Attr {
+    /// Returns the version of the file's content.
+    pub fn version(&self) -> Version {
+        Version {
+            device: self.device,
+            ino: self.ino,
+            size: self.size,
+            mtime: self.mtime,
+            ctime: self.ctime,
+        }
+    }
+
+    /// Returns the permission bits with which a container's kernel grants what home would.
+    pub fn shown_mode(&self) -> u16 {
+        let (access, shift) = match self.ownership {
+            Ownership::Own => return self.mode,
+            Ownership::Lent { access } => (access, 6),
+            Ownership::Foreign {
+                access,
+                is_in_group,
+            } => (access, if is_in_group { 3 } else { 0 }),
+        };
+        self.mode & !(7 << shift) | u16::from(access & 7) << shift
+    }
+}
+
+/// Names one content of one of home's files, also for later containers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the fields of stat(2)")]
+pub struct Version {
+    pub device: u64,
+    pub ino: u64,
+    pub size: u64,
+    pub mtime: Time,
+    pub ctime: Time,
+}
+
+/// One of home's mounts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the fields of statvfs(3)")]
+pub struct Volume {
+    pub is_read_only: bool,
+    pub block_bytes: u32,
+    pub blocks: u64,
+    pub blocks_free: u64,
+    pub blocks_available: u64,
+    pub files: u64,
+    pub files_free: u64,
+    pub name_bytes_max: u32,
+}

@@ -1,0 +1,31 @@
+//! A host's replica of home's files, for jobs that run there as a whole. Pure: no I/O, clock or thread.
+//!
+//! The replica answers a job's calls at once, and logs each change. Home applies the log in order, and reports its own changes.
+//! `docs/design/whole.md` has the rules.
+//!
+//! | file | concept |
+//! |---|---|
+//! | `name.rs`, `attr.rs` | names, ids and attributes of files |
+//! | `messages.rs` | requests, home's updates, and the changes of the log |
+//! | `directory.rs`, `content.rs`, `node.rs` | what is known of one file |
+//! | `log.rs` | changes that home has not applied yet |
+//! | `replica.rs` | the tree, and queries |
+//! | `replica/names.rs`, `replica/writes.rs` | the job's changes |
+//! | `replica/sending.rs`, `replica/updates.rs` | the log's way home, and home's answers |
+#![forbid(unsafe_code)]
+
+mod attr;
+mod content;
+mod directory;
+mod log;
+mod messages;
+mod name;
+mod node;
+mod replica;
+
+pub use attr::{Attr, Kind, Ownership, Time, Version, Volume, Xattrs};
+pub use content::{CHUNK_BYTES, Extent, SpoolId};
+pub use log::{Batch, Step};
+pub use messages::{Change, Found, Request, Seen, Seq, Update};
+pub use name::{Name, NodeId, Place};
+pub use replica::{Effect, Refusal, Replica, SetAttr, Stat};

@@ -1,0 +1,140 @@
+//! What a replica and home say about files.
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use crate::attr::{Attr, Kind, Time, Volume};
+use crate::name::{Name, NodeId, Place};
+
+/// The number of an entry of the log. The first is 1.
+pub type Seq = u64;
+
+/// What a replica lacks. Home answers each request with [`Update::Entries`] or [`Update::Unlisted`].
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Request {
+    /// One name. Unless its directory is large, home sends all.
+    Lookup(Place),
+    /// All names of a directory.
+    List(NodeId),
+}
+
+impl Request {
+    /// Returns the directory that the request is about.
+    pub fn dir(&self) -> NodeId {
+        match self {
+            Request::Lookup(place) => place.dir,
+            Request::List(dir) => *dir,
+        }
+    }
+}
+
+/// A file as home has it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Found {
+    /// Its id.
+    pub node: NodeId,
+    /// Counts the changes that home has made to the file. Those of the log do not count.
+    pub epoch: u32,
+    /// Its attributes.
+    pub attr: Attr,
+}
+
+/// A file as the job has seen it. Home finds a conflict by the epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Seen {
+    /// Its id.
+    pub node: NodeId,
+    /// The last [`Found::epoch`] that the replica has taken in.
+    pub epoch: u32,
+}
+
+/// Home's state, in the order in which home has found it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Update {
+    /// Names of a directory, and their files.
+    Entries {
+        /// The directory.
+        dir: NodeId,
+        /// `None`: the name does not exist.
+        entries: Vec<(Name, Option<Found>)>,
+        /// The directory has no names beyond those that home has sent.
+        is_complete: bool,
+    },
+    /// A request about this directory has failed with this errno.
+    Unlisted(NodeId, i32),
+    /// Home has changed a file.
+    Changed(Found),
+    /// These files have no name at home any more. Home remembers them until [`Change::Release`].
+    Gone(Vec<NodeId>),
+    /// The updates that follow reflect the log up to this entry.
+    Applied(Seq),
+    /// The attributes that the log has left a file with.
+    Settled(NodeId, Attr),
+    /// After a conflict this file has another name and inode, and needs all that the job has written again.
+    Diverted(NodeId),
+    /// The state of a mount.
+    Volume(u64, Volume),
+}
+
+/// A change that home is to make.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the arguments of the calls that are named")]
+pub enum Change {
+    /// mknod(2), mkdir(2) or symlink(2).
+    Create {
+        place: Place,
+        node: NodeId,
+        kind: Kind,
+        mode: u16,
+        target: ByteBuf,
+    },
+    /// link(2).
+    Link { place: Place, node: NodeId },
+    /// unlink(2) or rmdir(2).
+    Remove { place: Place, file: Seen },
+    /// rename(2), or with `is_exchange` renameat2(2).
+    Rename {
+        from: Place,
+        to: Place,
+        node: NodeId,
+        replaced: Option<Seen>,
+        is_exchange: bool,
+    },
+    /// The job still reads a file whose last name the next change removes. Home keeps it open until [`Change::Release`].
+    Keep(NodeId),
+    /// The replica will not name this file again.
+    Release(NodeId),
+    /// truncate(2).
+    Truncate { file: Seen, size: u64 },
+    /// pwrite(2). An append goes to the end of the file, wherever that is at home.
+    Write {
+        file: Seen,
+        offset: u64,
+        is_append: bool,
+        data: ByteBuf,
+    },
+    /// fallocate(2) with `FALLOC_FL_PUNCH_HOLE`.
+    Punch { file: Seen, range: Range<u64> },
+    /// chmod(2).
+    Mode { node: NodeId, mode: u16 },
+    /// setxattr(2), or without a value removexattr(2).
+    Xattr {
+        node: NodeId,
+        name: ByteBuf,
+        value: Option<ByteBuf>,
+    },
+    /// utimensat(2). It finishes a file: home dates back a file that is written, until this change.
+    Times {
+        file: Seen,
+        atime: Option<Time>,
+        mtime: Time,
+    },
+    /// fsync(2).
+    Sync(NodeId),
+    /// The replica has ignored an update of this name, because a change of it was pending. Home is to send it again.
+    RefreshName(Place),
+    /// The same for the attributes of a file.
+    RefreshFile(NodeId),
+}

@@ -1,0 +1,84 @@
+//! One file of the replica.
+
+use crate::attr::{Attr, Kind, Version};
+use crate::content::Content;
+use crate::directory::Directory;
+use crate::messages::Seq;
+use crate::name::Place;
+
+#[derive(Debug)]
+pub(crate) struct Node {
+    pub(crate) attr: Attr,
+    pub(crate) epoch: u32,
+    /// The name that it has got last. `None`: it is the root, or has never had one.
+    pub(crate) place: Option<Place>,
+    /// Entries of directories that name it.
+    pub(crate) names: u32,
+    /// References of the kernel, which FORGET returns.
+    pub(crate) lookups: u64,
+    /// Whether home has been told that jobs use it.
+    pub(crate) is_used: bool,
+    /// The last entry of the log that changes it.
+    pub(crate) changed: Seq,
+    pub(crate) directory: Option<Box<Directory>>,
+    pub(crate) edits: Option<Box<Edits>>,
+}
+
+/// The state of a file that jobs have changed.
+#[derive(Debug, Default)]
+pub(crate) struct Edits {
+    pub(crate) content: Content,
+    /// Writes into the spool file that have begun and not ended.
+    pub(crate) writes: u32,
+    /// The entries of the log that stand for its unsent content and times.
+    pub(crate) data_entry: Option<Seq>,
+    pub(crate) times_entry: Option<Seq>,
+    pub(crate) has_new_atime: bool,
+    /// All entries about a new file, as long as they can be dropped without a trace at home.
+    pub(crate) droppable: Option<Vec<Seq>>,
+    /// Entries of the log that have named a place in this directory, and were not dropped.
+    pub(crate) references: u32,
+    /// Whether it has replaced another file, or changed places with one.
+    pub(crate) has_replaced: bool,
+    /// Whether home holds it open for us.
+    pub(crate) is_kept: bool,
+    /// Home's version, while that has the same content.
+    pub(crate) settled: Option<Version>,
+}
+
+impl Node {
+    pub(crate) fn new(attr: Attr, epoch: u32) -> Node {
+        Node {
+            directory: (attr.kind == Kind::Directory).then(Box::default),
+            attr,
+            epoch,
+            place: None,
+            names: 0,
+            lookups: 0,
+            is_used: false,
+            changed: 0,
+            edits: None,
+        }
+    }
+
+    /// Call this before the attributes change: until then they name the content's version.
+    pub(crate) fn edit(&mut self) -> &mut Edits {
+        self.edits.get_or_insert_with(|| {
+            Box::new(Edits {
+                content: Content::of(self.attr.version()),
+                ..Edits::default()
+            })
+        })
+    }
+
+    /// Whether the job has changed it since the entry that home has `applied`.
+    pub(crate) fn is_pending(&self, applied: Seq) -> bool {
+        self.changed > applied || self.edits.as_ref().is_some_and(|edits| edits.writes > 0)
+    }
+
+    /// Whether a read may need home.
+    pub(crate) fn needs_home(&self) -> bool {
+        let edited = self.edits.as_ref().map(|edits| edits.content.needs_home());
+        self.attr.kind == Kind::File && edited.unwrap_or(self.attr.size > 0)
+    }
+}

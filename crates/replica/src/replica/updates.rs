@@ -1,0 +1,182 @@
+//! Home's updates. One that meets a pending change of the job is ignored, and asked for again behind that change: by then home has
+//! found the conflict, if there is one.
+
+use super::{Effect, Replica};
+use crate::attr::Attr;
+use crate::content::Content;
+use crate::log::Entry;
+use crate::messages::{Change, Found, Seq, Update};
+use crate::name::{NodeId, Place};
+use crate::node::Node;
+
+impl Replica {
+    /// Takes in an update.
+    pub fn update(&mut self, update: Update) {
+        match update {
+            Update::Entries {
+                dir,
+                entries,
+                is_complete,
+            } => {
+                for (name, found) in entries {
+                    self.update_entry(Place { dir, name }, found);
+                }
+                let directory = self
+                    .nodes
+                    .get_mut(&dir)
+                    .and_then(|dir| dir.directory.as_mut());
+                directory
+                    .filter(|_| is_complete)
+                    .map(|directory| directory.complete());
+            }
+            Update::Changed(found) => self.update_file(found),
+            Update::Gone(ids) => ids.into_iter().for_each(|id| self.lose(id)),
+            Update::Applied(seq) => self.acknowledge(seq),
+            Update::Settled(id, attr) => self.settle(id, attr),
+            Update::Diverted(id) => self.divert(id),
+            Update::Volume(mount, volume) => _ = self.volumes.insert(mount, volume),
+            Update::Unlisted(..) => {}
+        }
+    }
+
+    /// Returns the last entry that asks for an ignored update. The replica is up to date when home has answered it.
+    pub fn last_refresh(&self) -> Seq {
+        self.refresh
+    }
+
+    /// Shows home's inode numbers and times for the files that jobs have changed. No job may be running: git would take its files for changed.
+    pub fn adopt(&mut self) {
+        for (id, attr) in std::mem::take(&mut self.settled) {
+            self.note_device(attr.device);
+            if let Some(node) = self.nodes.get_mut(&id) {
+                node.edit();
+                node.attr = attr;
+                self.effects
+                    .extend((node.lookups > 0).then_some(Effect::StaleAttr(id)));
+            }
+        }
+    }
+
+    fn ask_again(&mut self, change: Change) {
+        self.refresh = self.log.push(Entry::Change(change));
+    }
+
+    fn update_entry(&mut self, place: Place, found: Option<Found>) {
+        let Ok(directory) = self.directory(place.dir) else {
+            return;
+        };
+        let (former, id) = (
+            directory.get(place.name.as_bytes()),
+            found.as_ref().map(|found| found.node),
+        );
+        if self.pending_names.contains_key(&place) {
+            return self.ask_again(Change::RefreshName(place));
+        }
+        match found {
+            Some(found) if found.node == NodeId::ROOT => return,
+            Some(found) if self.nodes.contains_key(&found.node) => self.update_file(found),
+            Some(found) => {
+                self.note_device(found.attr.device);
+                self.nodes
+                    .insert(found.node, Node::new(found.attr, found.epoch));
+            }
+            None => {}
+        }
+        if former != Some(id) {
+            self.set_entry(&place, id);
+            if former.is_some() && self.node(place.dir).is_ok_and(|dir| dir.lookups > 0) {
+                self.effects
+                    .extend([Effect::StaleContent(place.dir), Effect::StaleName(place)]);
+            }
+        }
+    }
+
+    fn update_file(
+        &mut self,
+        Found {
+            node: id,
+            epoch,
+            attr,
+        }: Found,
+    ) {
+        let applied = self.log.applied;
+        let Some(node) = self
+            .nodes
+            .get_mut(&id)
+            .filter(|node| node.epoch != epoch && node.attr.kind == attr.kind)
+        else {
+            return;
+        };
+        if node.is_pending(applied) {
+            return self.ask_again(Change::RefreshFile(id));
+        }
+        if let Some(edits) = &mut node.edits {
+            let former = std::mem::replace(&mut edits.content, Content::of(attr.version()));
+            edits.settled = None;
+            self.effects.extend(former.spool.map(Effect::Unspool));
+        }
+        self.effects
+            .extend((node.lookups > 0).then_some(match node.directory {
+                Some(_) => Effect::StaleAttr(id),
+                None => Effect::StaleContent(id),
+            }));
+        let device = attr.device;
+        (node.attr, node.epoch) = (attr, epoch);
+        self.settled.remove(&id);
+        self.note_device(device);
+    }
+
+    /// Treats a file as deleted. Whoever has it open goes on using it.
+    fn lose(&mut self, id: NodeId) {
+        let Some(node) = self.nodes.get_mut(&id).filter(|_| id != NodeId::ROOT) else {
+            self.log.push(Entry::Change(Change::Release(id)));
+            return;
+        };
+        // Until then home may hold it open, and knows where a pending change belongs.
+        node.edit().is_kept = true;
+        node.attr.nlink = 0;
+        self.effects
+            .extend((node.lookups > 0).then_some(Effect::StaleAttr(id)));
+        let mut names = Vec::new();
+        if let Some(directory) = &mut node.directory {
+            directory.complete();
+            names.extend(directory.after(0).map(|(_, name, _)| name.clone()));
+        }
+        for name in names {
+            self.set_entry(&Place { dir: id, name }, None);
+        }
+        self.settled.remove(&id);
+        self.collect(id);
+    }
+
+    fn acknowledge(&mut self, seq: Seq) {
+        let applied = seq.clamp(self.log.applied, self.log.sent);
+        self.log.applied = applied;
+        self.pending_names.retain(|_, seq| *seq > applied);
+        for id in Vec::from_iter(self.orphans.iter().copied()) {
+            self.collect(id);
+        }
+    }
+
+    fn settle(&mut self, id: NodeId, attr: Attr) {
+        let applied = self.log.applied;
+        if let Some(node) = self.nodes.get_mut(&id)
+            && !node.is_pending(applied)
+            && !self.unfinished.contains(&id)
+            && node.attr.kind == attr.kind
+        {
+            node.edit().settled = Some(attr.version());
+            self.settled.insert(id, attr);
+        }
+    }
+
+    fn divert(&mut self, id: NodeId) {
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.edit().content.resend();
+            node.attr.nlink = 1;
+            // The file is known, so neither call fails.
+            let _ = self.log_data(id).and(self.log_times(id));
+            self.refresh = self.log.head;
+        }
+    }
+}

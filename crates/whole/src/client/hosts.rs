@@ -1,0 +1,317 @@
+//! Chooses the host, and finds the deputy of its container or starts one.
+
+use std::io::{ErrorKind, Read};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use node::api::daemon::{Client, Node, Status};
+use node::api::job::HOME_NODE;
+use node::api::job_daemon::{self, Awaited, Held};
+use sys::proc_text;
+
+use super::Options;
+use crate::deputy::{DEPUTY, Setup, Way};
+use crate::requests;
+
+/// The variables that decide which machine a host's name means.
+const VARIABLES: [&str; 5] = [
+    "HOME",
+    "HOMENODE_SSH",
+    "HOMENODE_SOCKET",
+    "HOMENODE_CACHE",
+    "XDG_CONFIG_HOME",
+];
+/// The lines of `/proc/self/status` that decide what a process may do with files.
+const RIGHTS: [&str; 6] = [
+    "Uid:",
+    "Gid:",
+    "Groups:",
+    "CapEff:",
+    "NoNewPrivs:",
+    "Seccomp_filters:",
+];
+
+/// The host that the user asks for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Wanted {
+    /// The usual host with the most idle cores.
+    Usual,
+    /// The one with the most idle cores among these ssh hosts.
+    Ssh(Vec<String>),
+    /// A member of the cluster, or one of the usual ssh hosts.
+    Named(String),
+    /// A private node with this number.
+    Embedded(u32),
+}
+
+/// Returns a connection to a deputy.
+pub(super) fn connect(options: &Options) -> anyhow::Result<UnixStream> {
+    let over_ssh = |hosts: &[String]| match existing(options, hosts, "ssh")? {
+        Some(deputy) => Ok(deputy),
+        None => log_in(options, hosts),
+    };
+    match &options.wanted {
+        Wanted::Ssh(hosts) => over_ssh(hosts),
+        Wanted::Embedded(node) => {
+            let setup = Setup {
+                programs: options.programs.clone(),
+                host: node.to_string(),
+                way: Way::Embedded,
+                home: HOME_NODE.to_string(),
+                cluster: None,
+            };
+            start_or_join(options, &node.to_string(), "embedded", || Ok((setup, None)))
+        }
+        Wanted::Named(name) if node::ssh_hosts::listed()?.contains(name) => {
+            over_ssh(std::slice::from_ref(name))
+        }
+        Wanted::Named(name) => {
+            let status = Client::connect()
+                .and_then(Client::status)
+                .with_context(|| {
+                    format!("run on node {name} (--ssh {name} reaches it through ssh)")
+                })?;
+            ensure!(
+                *name != status.name,
+                "{name} is this machine: leave --whole out, or name another node"
+            );
+            let names = Vec::from_iter(status.nodes.iter().map(|node| node.name.as_str()));
+            ensure!(
+                names.contains(&name.as_str()),
+                "there is no node {name}; nodes: {}",
+                names.join(", ")
+            );
+            on_members(options, &status, std::slice::from_ref(name))
+        }
+        Wanted::Usual => match &node::ssh_hosts::listed()?[..] {
+            [] => {
+                let status = Client::connect()
+                    .and_then(Client::status)
+                    .ok()
+                    .filter(|status| !idlest_first(status).is_empty());
+                let status = status.context("--whole needs a host: name one with --ssh HOST or in HOMENODE_SSH_HOSTS, or see `mosctl doctor` if there is a cluster")?;
+                on_members(options, &status, &idlest_first(&status))
+            }
+            hosts => over_ssh(hosts),
+        },
+    }
+}
+
+/// Returns the other nodes that take guests.
+fn idlest_first(status: &Status) -> Vec<String> {
+    let idle = |node: &Node| {
+        node.load
+            .map_or(0.0, |load| f32::from(load.cores) - load.runnable)
+    };
+    let takes_guests = |node: &&Node| {
+        node.name != status.name
+            && node.state() == "up"
+            && node.load.is_none_or(|load| load.guests_max > 0)
+    };
+    let mut nodes = Vec::from_iter(status.nodes.iter().filter(takes_guests));
+    nodes.sort_by(|one, other| idle(other).total_cmp(&idle(one)));
+    nodes.into_iter().map(|node| node.name.clone()).collect()
+}
+
+fn setup(options: &Options, status: &Status, host: &str, way: Way) -> Setup {
+    let own = status.nodes.iter().find(|node| node.name == status.name);
+    Setup {
+        programs: options.programs.clone(),
+        host: host.to_owned(),
+        way,
+        home: status.name.clone(),
+        cluster: own.map(|own| own.key.clone()),
+    }
+}
+
+fn on_members(options: &Options, status: &Status, hosts: &[String]) -> anyhow::Result<UnixStream> {
+    match existing(options, hosts, "cluster")? {
+        Some(deputy) => Ok(deputy),
+        None => first_that_serves(hosts, |host| {
+            start_or_join(options, host, "cluster", || {
+                Ok((setup(options, status, host, Way::Cluster), None))
+            })
+        }),
+    }
+}
+
+fn log_in(options: &Options, hosts: &[String]) -> anyhow::Result<UnixStream> {
+    let log_in = || {
+        leave_removable_directory();
+        let held = job_daemon::over_ssh(
+            &options.programs,
+            Awaited::Named,
+            options.shows_progress,
+            hosts,
+        )?;
+        held.warnings
+            .iter()
+            .for_each(|warning| eprintln!("mosexec: {warning}"));
+        let status = Client::of_job(Some(&held.name))?.status()?;
+        anyhow::Ok((held, status))
+    };
+    if let [host] = hosts {
+        // Jobs that start at once log in once.
+        return start_or_join(options, host, "ssh", || {
+            log_in().map(|(held, status)| {
+                (
+                    setup(options, &status, host, Way::Ssh(held.name.clone())),
+                    Some(held),
+                )
+            })
+        });
+    }
+    let (held, status) = log_in()?;
+    first_that_serves(&idlest_first(&status), |host| {
+        start_or_join(options, host, "ssh", || {
+            Ok((
+                setup(options, &status, host, Way::Ssh(held.name.clone())),
+                None,
+            ))
+        })
+    })
+}
+
+/// The login outlasts the job, and must not keep a disk from being unmounted. Otherwise it stays: `HOMENODE_SSH` may have relative paths.
+fn leave_removable_directory() {
+    let device = |path: &Path| std::fs::metadata(path).ok().map(|meta| meta.dev());
+    let here = device(".".as_ref());
+    let has_relative_path = std::env::var("HOMENODE_SSH").is_ok_and(|words| {
+        words
+            .split_whitespace()
+            .any(|word| !word.starts_with('/') && Path::new(word).exists())
+    });
+    if here != device("/".as_ref())
+        && here != std::env::var_os("HOME").and_then(|home| device(home.as_ref()))
+        && !has_relative_path
+    {
+        // After a failure the disk is only busy.
+        let _ = std::env::set_current_dir("/");
+    }
+}
+
+fn first_that_serves(
+    hosts: &[String],
+    start: impl Fn(&str) -> anyhow::Result<UnixStream>,
+) -> anyhow::Result<UnixStream> {
+    let mut refusals = Vec::new();
+    for host in hosts {
+        match start(host) {
+            Ok(deputy) => return Ok(deputy),
+            Err(error) => refusals.push(format!("{error:#}")),
+        }
+    }
+    ensure!(
+        !refusals.is_empty(),
+        "no host takes guests: see `mosctl doctor`"
+    );
+    bail!(refusals.join("\nmosexec: "))
+}
+
+/// Returns the name of the socket for a host. Jobs share a container only if they run the same programs and have the same view of home.
+fn name(options: &Options, host: &str, way: &str) -> anyhow::Result<String> {
+    let files = [
+        "/proc/self/exe".into(),
+        options.programs.join("homenode-runtime"),
+        options.programs.join("mosd"),
+    ];
+    let programs = files.map(|path| {
+        std::fs::metadata(path)
+            .ok()
+            .map(|meta| (meta.dev(), meta.ino(), meta.ctime(), meta.ctime_nsec()))
+    });
+    let views = [
+        "/",
+        "/proc/self/ns/mnt",
+        "/proc/self/ns/user",
+        "/proc/self/ns/pid",
+        "/proc/self/ns/uts",
+    ]
+    .map(|path| {
+        std::fs::metadata(path)
+            .ok()
+            .map(|meta| (meta.dev(), meta.ino()))
+    });
+    let status = proc_text::read("/proc/self/status").context("read /proc/self/status")?;
+    let rights = RIGHTS.map(|field| proc_text::status_field(&status, field));
+    let file_bytes = sys::limits::get(0, sys::limits::RLIMIT_FSIZE)?.hard;
+    let all = format!(
+        "{:?}",
+        (
+            host,
+            way,
+            programs,
+            views,
+            rights,
+            file_bytes,
+            VARIABLES.map(std::env::var_os)
+        )
+    );
+    Ok(blake3::hash(all.as_bytes()).to_hex()[..32].to_owned())
+}
+
+/// Connects to a container that lingers on one of the `hosts`. Its warm caches are worth more than another host's idle cores.
+fn existing(options: &Options, hosts: &[String], way: &str) -> anyhow::Result<Option<UnixStream>> {
+    let names = hosts
+        .iter()
+        .map(|host| name(options, host, way))
+        .collect::<anyhow::Result<Vec<_>>>()?;
+    Ok(names
+        .iter()
+        .find_map(|name| requests::connect(name).ok())
+        .map(|(deputy, _)| deputy))
+}
+
+/// Starts a deputy with the setup that `prepare` returns, unless another job has just done so.
+fn start_or_join(
+    options: &Options,
+    host: &str,
+    way: &str,
+    prepare: impl FnOnce() -> anyhow::Result<(Setup, Option<Held>)>,
+) -> anyhow::Result<UnixStream> {
+    let mut name = name(options, host, way)?;
+    let listener = loop {
+        match UnixListener::bind_addr(&requests::address(&name)?) {
+            Err(error) if error.kind() == ErrorKind::AddrInUse => match requests::connect(&name) {
+                Ok((deputy, _)) => return Ok(deputy),
+                // Another user has taken the name, or its deputy is just starting or ending.
+                Err(_) => name = blake3::hash(name.as_bytes()).to_hex()[..32].to_owned(),
+            },
+            bound => break bound.context("make the socket of the deputy")?,
+        }
+    };
+    let (deputy, _) = requests::connect(&name).context("connect to the socket of the deputy")?;
+    let (setup, _login) = prepare()?;
+    start(&setup, listener).map_err(|error| anyhow!("--whole on {host}: {error:#}"))?;
+    Ok(deputy)
+}
+
+/// Returns when the container is ready.
+fn start(setup: &Setup, listener: UnixListener) -> anyhow::Result<()> {
+    let (mut errors, writer) = std::io::pipe().context("make a pipe")?;
+    let mut command = Command::new("/proc/self/exe");
+    command
+        .arg0(DEPUTY)
+        .arg(serde_json::to_string(setup)?)
+        .stdin(OwnedFd::from(listener))
+        .stdout(Stdio::null())
+        .stderr(writer);
+    sys::process::in_own_session(&mut command, None);
+    // It outlasts this process, and is no child that `time` or a shell would wait for.
+    sys::orphan::fork(move || {
+        let _ = command.exec();
+        1
+    })
+    .context("start the deputy")?;
+    let mut why = String::new();
+    errors
+        .read_to_string(&mut why)
+        .context("hear from the deputy")?;
+    ensure!(why.is_empty(), "{}", why.trim());
+    Ok(())
+}

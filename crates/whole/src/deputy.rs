@@ -1,0 +1,389 @@
+//! The deputy: the one process at home for all jobs of a container. It is mosexec's program under another name.
+
+mod files;
+mod history;
+mod jobs;
+mod launch;
+mod tools;
+
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixListener;
+use std::path::PathBuf;
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use foldhash::HashMap;
+use nix::poll::PollFlags;
+use nix::sys::eventfd::{EfdFlags, EventFd};
+use protocol::{Receiver, Traffic};
+use replica::Seq;
+use serde::{Deserialize, Serialize};
+use sys::limits;
+use sys::thread::lock;
+
+use crate::mirror::Mirror;
+use crate::outbox::Outbox;
+use crate::requests::Started;
+use crate::stream::Stream;
+use crate::wire::{self, Ending, JobId, Process, Progress, StreamId, ToHome, ToHost};
+use crate::{clock, threads};
+
+/// The deputy's name, and its first argument.
+pub const DEPUTY: &str = "homenode-whole";
+/// How long it waits for its first job.
+const FIRST_LINGER: Duration = Duration::from_secs(5);
+/// How long a host may take to end an idle container. It copies what jobs have written into its cache.
+const END_WITHIN: Duration = Duration::from_secs(60);
+/// Most problems that wait for a job to tell them.
+const PROBLEMS_MAX: usize = 40;
+
+/// Its second argument, as JSON.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Setup {
+    pub(crate) programs: PathBuf,
+    pub(crate) host: String,
+    pub(crate) way: Way,
+    /// Name and key of this node, as tools know it.
+    pub(crate) home: String,
+    pub(crate) cluster: Option<String>,
+}
+
+/// Who starts the host's runtime.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Way {
+    /// The deputy itself, on this machine.
+    Embedded,
+    /// This node's daemon.
+    Cluster,
+    /// The daemon with this name, which has logged in.
+    Ssh(String),
+}
+
+struct Deputy {
+    setup: Setup,
+    began: Instant,
+    /// Lock it before the state. Updates are queued under its lock, so they keep their order.
+    mirror: Mutex<Mirror>,
+    host: Arc<Outbox<ToHost>>,
+    traffic: Arc<Traffic>,
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    /// What each job is told at its start. `None`: the container is not ready.
+    ready: Option<Started>,
+    applied: Seq,
+    jobs: HashMap<JobId, Job>,
+    streams: HashMap<StreamId, Arc<Stream>>,
+    last_job: JobId,
+    /// No process is left of the jobs up to this one, and their changes end with this entry.
+    idle: (JobId, Seq),
+    linger: Duration,
+    idle_since: Option<Instant>,
+    /// Connections that are being served.
+    clients: usize,
+    progress: Progress,
+    /// The host's last answer to [`ToHost::List`].
+    processes: Option<Vec<Process>>,
+    /// Problems that have come while no job ran.
+    untold: Vec<String>,
+    is_ending: bool,
+    /// Whether the host has ended the container with all changes at home.
+    has_ended: bool,
+    /// Why the host is gone.
+    lost: Option<String>,
+}
+
+#[derive(Default)]
+struct Job {
+    ending: Option<Result<Ending, String>>,
+    problems: Vec<String>,
+}
+
+impl State {
+    fn has_processes(&self) -> bool {
+        self.idle.0 < self.last_job
+    }
+
+    fn is_idle(&self) -> bool {
+        self.jobs.is_empty() && !self.has_processes() && self.applied >= self.idle.1
+    }
+
+    fn add_problems(&mut self, problems: &[String]) {
+        let untold = self.jobs.is_empty().then_some(&mut self.untold);
+        for list in self
+            .jobs
+            .values_mut()
+            .map(|job| &mut job.problems)
+            .chain(untold)
+        {
+            list.extend(
+                problems
+                    .iter()
+                    .take(PROBLEMS_MAX.saturating_sub(list.len()))
+                    .cloned(),
+            );
+        }
+    }
+}
+
+/// Runs the deputy with this `setup`. Standard input is its listening socket. It closes standard error when the container is ready.
+///
+/// # Errors
+/// Why there is no container, and what to do.
+pub fn serve(setup: &str) -> anyhow::Result<()> {
+    sys::process::close_from(3);
+    let setup: Setup = serde_json::from_str(setup).context("mosexec starts this program")?;
+    let listener = UnixListener::from(std::io::stdin().as_fd().try_clone_to_owned()?);
+    sys::process::discard(0..2)?;
+    shed_inheritance();
+    let launched = launch::launch(&setup)?;
+    let (mirror, welcome) = files::begin(&setup)?;
+    let (sender, receiver) = launched.control;
+    let traffic = Arc::<Traffic>::default();
+    sender.count_in(Arc::clone(&traffic));
+    let deputy = Arc::new(Deputy {
+        setup,
+        began: Instant::now(),
+        mirror: Mutex::new(mirror),
+        host: Outbox::start(sender)?,
+        traffic,
+        state: Mutex::new(State {
+            linger: FIRST_LINGER,
+            ..State::default()
+        }),
+        changed: Condvar::new(),
+    });
+    deputy.host.send(&ToHost::Welcome(Box::new(welcome)));
+    deputy.with_mirror(|mirror| mirror.list_along("/".as_ref()));
+    deputy.start("from-host", |deputy| deputy.lose(deputy.listen(receiver)))?;
+    let runtime = launched.runtime;
+    let log = runtime.await_lane(wire::LOG_LANE)?;
+    log.0.count_in(Arc::clone(&deputy.traffic));
+    deputy.start("from-log", |deputy| files::apply_log(deputy, log))?;
+    if let Some(why) = &deputy.wait(|state| state.ready.is_some()).lost {
+        bail!("{}", runtime.last_words().as_ref().unwrap_or(why));
+    }
+    sys::process::discard(2..3)?;
+    deputy.start("watch", files::watch)?;
+    deputy.start("tools", tools::serve)?;
+    let stop = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?);
+    let stopped = Arc::clone(&stop);
+    deputy.start("accept", move |deputy| accept(deputy, &listener, &stopped))?;
+    deputy.linger();
+    stop.write(1)?;
+    deputy.end();
+    runtime.reap();
+    Ok(())
+}
+
+/// The first job's mosexec has started this process, but its mask, limits and directory are that job's alone.
+fn shed_inheritance() {
+    nix::sys::stat::umask(nix::sys::stat::Mode::empty());
+    sys::signal_sets::ignore(
+        sys::signal_sets::of(libc::SIGPIPE) | sys::signal_sets::of(libc::SIGXFSZ),
+    );
+    // None of this is needed in order to work.
+    let _ = nix::sys::prctl::set_name(c"homenode-whole");
+    let _ = std::env::set_current_dir("/");
+    for resource in [
+        limits::RLIMIT_NOFILE,
+        limits::RLIMIT_FSIZE,
+        limits::RLIMIT_CPU,
+        limits::RLIMIT_AS,
+        limits::RLIMIT_DATA,
+        limits::RLIMIT_NPROC,
+    ] {
+        let _ = limits::raise(0, resource, limits::UNLIMITED);
+    }
+}
+
+/// Serves the user's connections until `stop` is readable.
+fn accept(deputy: &Arc<Deputy>, listener: &UnixListener, stop: &EventFd) {
+    while threads::poll(
+        [listener.as_fd(), stop.as_fd()].map(|fd| Some((fd, PollFlags::POLLIN))),
+        None,
+    )[1]
+    .is_empty()
+    {
+        let Ok((socket, _)) = listener.accept() else {
+            // Descriptors are short.
+            std::thread::sleep(Duration::from_millis(20));
+            continue;
+        };
+        if crate::requests::own_peer(&socket).is_ok() {
+            deputy.change(|state| state.clients += 1);
+            let serve = move |deputy: &Arc<Deputy>| {
+                let _ = jobs::serve(deputy, socket);
+                deputy.change(|state| state.clients -= 1);
+            };
+            let _ = deputy
+                .start("client", serve)
+                .inspect_err(|_| deputy.change(|state| state.clients -= 1));
+        }
+    }
+}
+
+impl Deputy {
+    fn start(
+        self: &Arc<Self>,
+        name: &'static str,
+        work: impl FnOnce(&Arc<Deputy>) + Send + 'static,
+    ) -> std::io::Result<()> {
+        let deputy = Arc::clone(self);
+        threads::spawn(name, move || work(&deputy))
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let result = change(&mut lock(&self.state));
+        self.changed.notify_all();
+        result
+    }
+
+    /// Waits until the state `is_ready`, or the host is lost.
+    fn wait(&self, is_ready: impl Fn(&State) -> bool) -> std::sync::MutexGuard<'_, State> {
+        threads::wait(&self.changed, &self.state, |state| {
+            state.lost.is_some() || is_ready(state)
+        })
+    }
+
+    /// The same, at most for the time `limit`.
+    fn wait_within(
+        &self,
+        limit: Duration,
+        is_ready: impl Fn(&State) -> bool,
+    ) -> std::sync::MutexGuard<'_, State> {
+        threads::wait_within(&self.changed, &self.state, limit, |state| {
+            state.lost.is_some() || is_ready(state)
+        })
+    }
+
+    /// Calls `act`, and sends the updates that it has caused.
+    fn with_mirror<T>(&self, act: impl FnOnce(&mut Mirror) -> T) -> T {
+        self.with_mirror_then(act, |result| result)
+    }
+
+    /// The same, and calls `then` before any later update is sent.
+    fn with_mirror_then<T, U>(
+        &self,
+        act: impl FnOnce(&mut Mirror) -> T,
+        then: impl FnOnce(T) -> U,
+    ) -> U {
+        let mut mirror = lock(&self.mirror);
+        let result = act(&mut mirror);
+        mirror
+            .finish()
+            .into_iter()
+            .for_each(|update| self.host.send(&ToHost::Update(update)));
+        then(result)
+    }
+
+    /// Gives the host up.
+    fn lose(&self, why: String) {
+        let streams = self.change(|state| {
+            state.lost.get_or_insert(why);
+            std::mem::take(&mut state.streams)
+        });
+        streams.values().for_each(|stream| stream.abandon());
+    }
+
+    /// Serves the control lane. Returns why it has ended.
+    fn listen(&self, mut receiver: Receiver) -> String {
+        loop {
+            while !receiver.is_ready() && files::prefetch(self) {}
+            let heard = wire::receive(&mut receiver).map_err(|error| error.to_string());
+            if let Err(why) = heard.and_then(|messages| {
+                messages
+                    .into_iter()
+                    .try_for_each(|message| self.hear(message))
+            }) {
+                return why;
+            }
+        }
+    }
+
+    fn hear(&self, message: ToHome) -> Result<(), String> {
+        match message {
+            ToHome::Ready {
+                now,
+                cores,
+                processor,
+            } => {
+                let ahead = now.nanos_after(clock::now());
+                if ahead > clock::DIFFERENCE_MAX.as_nanos() as i128 {
+                    return Err(clock::complaint(ahead as f64 / 1e9));
+                }
+                let features = node::resources::baseline::features::<String>;
+                let exceeds_home =
+                    features(&processor).0 & !features(&sys::processor::features()).0 != 0;
+                self.change(|state| {
+                    state.ready = Some(Started {
+                        host: self.setup.host.clone(),
+                        cores,
+                        exceeds_home,
+                        ..Started::default()
+                    })
+                });
+            }
+            ToHome::Request(request) => files::answer(self, request),
+            ToHome::Fetch { node, index } => files::send_chunk(self, node, index),
+            ToHome::Used(used) => lock(&self.mirror).note_used(&used),
+            ToHome::Stream(id, flow) => {
+                let stream = lock(&self.state).streams.get(&id).cloned();
+                if stream.is_some_and(|stream| !stream.receive(flow)) {
+                    return Err("it has sent more output than it may".to_owned());
+                }
+            }
+            ToHome::Ended(id, ending) => self.change(|state| {
+                _ = state
+                    .jobs
+                    .get_mut(&id)
+                    .map(|job| job.ending.get_or_insert(ending))
+            }),
+            ToHome::Idle { jobs, after } => self.change(|state| state.idle = (jobs, after)),
+            ToHome::Drained => lock(&self.state).has_ended = true,
+            ToHome::Progress(progress) => lock(&self.state).progress = progress,
+            ToHome::Processes(processes) => self.change(|state| state.processes = Some(processes)),
+        }
+        Ok(())
+    }
+
+    /// Returns when the container has been idle for long enough, is told to end, or is lost. No job starts afterwards.
+    fn linger(&self) {
+        loop {
+            let mut state = self.wait(|state| state.is_idle() || state.is_ending);
+            let (last_job, linger) = (state.last_job, state.linger);
+            state.idle_since = Some(Instant::now());
+            state.streams.retain(|_, stream| !stream.has_ended());
+            drop(state);
+            lock(&self.mirror).close_files();
+            let mut state = self.wait_within(linger, |state| {
+                state.last_job != last_job || state.is_ending
+            });
+            state.idle_since = None;
+            if state.last_job == last_job || state.is_ending || state.lost.is_some() {
+                state.is_ending = true;
+                return;
+            }
+        }
+    }
+
+    /// Ends the container, and waits until the last changes are made and the last jobs are told.
+    fn end(&self) {
+        self.host.send(&ToHost::End);
+        let mut applied = None;
+        let mut has_progress = |state: &State| {
+            state.lost.is_none() && applied.replace(state.applied) != Some(state.applied)
+        };
+        while has_progress(&self.wait_within(END_WITHIN, |_| false)) {}
+        self.lose("it does not end its container".to_owned());
+        drop(threads::wait(&self.changed, &self.state, |state| {
+            state.clients == 0
+        }));
+        // A batch that is being applied leaves no file that looks finished.
+        std::mem::forget(lock(&self.mirror));
+    }
+}

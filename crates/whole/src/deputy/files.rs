@@ -1,0 +1,108 @@
+//! The deputy's threads at the [mirror](crate::mirror).
+
+use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use nix::poll::PollFlags;
+use protocol::{Receiver, Sender};
+use replica::{NodeId, Request};
+use sys::thread::lock;
+
+use super::{Deputy, Setup};
+use crate::mirror::Mirror;
+use crate::threads;
+use crate::wire::{self, Batch, ToHost, Welcome};
+
+/// Most bytes that wait for the link before another request is answered, and before a listing is sent that nobody has asked for.
+const QUEUED_BYTES_MAX: usize = 4 << 20;
+const PREFETCHED_BYTES_MAX: usize = 256 << 10;
+/// Home's changes are gathered for this long.
+const GATHER: Duration = Duration::from_millis(25);
+/// Most process ids that the host is told.
+const PIDS_MAX: usize = 64 << 10;
+
+pub(super) fn begin(setup: &Setup) -> anyhow::Result<(Mirror, Welcome)> {
+    let (mirror, root) =
+        Mirror::new("/".as_ref(), &setup.host).context("read the root directory")?;
+    // Repositories are mostly there, and git compares inode numbers.
+    let of_user = std::env::var_os("HOME").and_then(|home| std::fs::metadata(home).ok());
+    let mut pids = Vec::from_iter(sys::proc_text::processes().take(PIDS_MAX));
+    pids.sort_unstable();
+    let welcome = Welcome {
+        device: of_user.map_or(root.attr.device, |home| home.dev()),
+        root,
+        hostname: nix::unistd::gethostname()
+            .context("read the host name")?
+            .into_vec()
+            .into(),
+        identity: blake3::hash(node::api::paths::machine().as_bytes()).into(),
+        pids,
+    };
+    Ok((mirror, welcome))
+}
+
+pub(super) fn answer(deputy: &Deputy, request: Request) {
+    deputy.host.drain_to(QUEUED_BYTES_MAX);
+    deputy.with_mirror(|mirror| mirror.answer(&request));
+    deputy.host.send(&ToHost::Answered(request));
+}
+
+pub(super) fn send_chunk(deputy: &Deputy, node: NodeId, index: u64) {
+    deputy.host.drain_to(QUEUED_BYTES_MAX);
+    let read = |mirror: &mut Mirror| {
+        mirror
+            .read_chunk(node, index)
+            .map(Into::into)
+            .map_err(|errno| errno.raw_os_error())
+    };
+    deputy.with_mirror_then(read, |data| {
+        deputy.host.send(&ToHost::Chunk { node, index, data })
+    });
+}
+
+/// Sends a listing that the host is likely to need. Returns `false` if there is none.
+pub(super) fn prefetch(deputy: &Deputy) -> bool {
+    let has_sent = deputy.with_mirror(Mirror::prefetch);
+    if has_sent {
+        deputy.host.drain_to(PREFETCHED_BYTES_MAX);
+    }
+    has_sent
+}
+
+/// Applies the log until its lane ends.
+pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, Receiver)) {
+    loop {
+        let batches = match wire::receive::<Batch>(&mut receiver) {
+            Ok(batches) => batches,
+            Err(error) => return deputy.lose(error.to_string()),
+        };
+        for Batch { changes, reached } in batches {
+            deputy.host.drain_to(4 * QUEUED_BYTES_MAX);
+            let problems = deputy.with_mirror(|mirror| {
+                mirror.apply(changes, reached);
+                mirror.take_problems()
+            });
+            deputy.host.send(&ToHost::Acknowledged(reached));
+            deputy.change(|state| {
+                state.applied = state.applied.max(reached);
+                state.add_problems(&problems);
+            });
+        }
+    }
+}
+
+/// Tells the host of home's changes, while it has processes.
+pub(super) fn watch(deputy: &Arc<Deputy>) {
+    let Some(events) = lock(&deputy.mirror).events() else {
+        return;
+    };
+    while deputy.wait(|state| state.has_processes()).lost.is_none() {
+        threads::poll([Some((events.as_fd(), PollFlags::POLLIN))], None);
+        std::thread::sleep(GATHER);
+        deputy.with_mirror(Mirror::catch_up);
+    }
+}

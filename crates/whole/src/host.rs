@@ -1,0 +1,153 @@
+//! A host's side: the container, and the process beside it that serves its files and streams.
+
+mod chunks;
+mod command;
+mod container;
+mod files;
+mod fuse;
+mod init;
+mod jobs;
+mod leader;
+mod prefetch;
+mod processes;
+mod pty;
+mod root;
+mod spool;
+mod upload;
+
+use std::sync::{Arc, mpsc};
+
+use anyhow::{Context, bail, ensure};
+use protocol::messages::supervisor_setup::RuntimeSetup;
+use protocol::{Kind, Lane, LaneError, Receiver, Sender};
+use sys::limits;
+use sys::process::Ids;
+
+use crate::outbox::Outbox;
+use crate::wire::{self, ToHome, ToHost};
+use crate::{clock, threads};
+use container::Container;
+use files::Files;
+use jobs::{Jobs, Order};
+
+pub use container::check;
+
+/// Makes a container, and serves it until home ends it or is lost. `connect` opens a lane to home.
+///
+/// Call it before there are threads. A process that has changed its user still needs its capabilities, which it loses here.
+///
+/// # Errors
+/// What this machine lacks, in words for the user.
+pub fn run(
+    setup: &RuntimeSetup,
+    connect: impl Fn() -> Result<Lane, LaneError>,
+) -> anyhow::Result<()> {
+    ensure!(
+        setup.whole == Some(wire::VERSION),
+        "it has another release of Homenode: install the same one on both machines"
+    );
+    let mut container = Container::start(Ids {
+        uid: setup.uid,
+        gid: setup.gid,
+    })?;
+    sys::privileges::drop_all().context("drop the capabilities")?;
+    limits::raise(0, limits::RLIMIT_NOFILE, limits::UNLIMITED)
+        .context("raise the limit of open files")?;
+    sys::thread::prefer_latency();
+    let open = |purpose| open_lane(setup, &connect, purpose).context("connect to home");
+    let (sender, mut receiver) = open(wire::CONTROL_LANE)?;
+    receiver.watch().context("watch home")?;
+    let mut first = wire::receive(&mut receiver)
+        .context("hear from home")?
+        .into_iter();
+    let Some(ToHost::Welcome(welcome)) = first.next() else {
+        bail!("home has begun with an unexpected message");
+    };
+    let home = Outbox::start(sender)?;
+    let files = Arc::new(Files::new(&welcome, &setup.storage, &home)?);
+    let kernel = fuse::serve(
+        &files,
+        container.take_device()?,
+        Ids {
+            uid: setup.uid,
+            gid: setup.gid,
+        },
+    )?;
+    prefetch::start(&files)?;
+    let (orders, inbox) = mpsc::channel();
+    let listen = {
+        let (files, orders) = (Arc::clone(&files), orders.clone());
+        move || listen(first.collect(), receiver, &files, &orders)
+    };
+    threads::spawn("from-home", listen)?;
+    container.describe_home(&welcome)?;
+    let log = open(wire::LOG_LANE)?.0;
+    let processes = Arc::new(container.await_root()?);
+    upload::start(&files, &processes, log)?;
+    home.send(&ToHome::Ready {
+        now: clock::now(),
+        cores: cores(),
+        processor: sys::processor::features(),
+    });
+    Jobs::new(container, &files, kernel, processes, orders)?.run(&inbox);
+    home.send(&ToHome::Drained);
+    files.retire_spools(true);
+    home.drain_to(0);
+    Ok(())
+}
+
+/// Returns the cores that jobs can use.
+fn cores() -> u32 {
+    std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32)
+}
+
+fn open_lane(
+    setup: &RuntimeSetup,
+    connect: impl Fn() -> Result<Lane, LaneError>,
+    purpose: u64,
+) -> Result<(Sender, Receiver), LaneError> {
+    let (mut sender, receiver) = connect()?.split()?;
+    match setup.hosting.as_ref().map(|hosting| hosting.tunnel) {
+        Some(Some(tunnel)) => sender.mind_tunnel(tunnel.round_trip),
+        Some(None) => {}
+        None => sender.never_pack(),
+    }
+    sender.begin();
+    sender.send(Kind::Whole, purpose)?;
+    Ok((sender, receiver))
+}
+
+/// Takes in home's messages until it is lost. It never waits for the kernel, which may be waiting for one of them.
+fn listen(
+    mut messages: Vec<ToHost>,
+    mut receiver: Receiver,
+    files: &Arc<Files>,
+    orders: &mpsc::Sender<Order>,
+) {
+    // Sending fails only while this process ends.
+    let order = |order| _ = orders.send(order);
+    loop {
+        for message in messages {
+            match message {
+                ToHost::Update(update) => files.update(update),
+                ToHost::Answered(request) => files.resume(|other| *other == request, Ok(())),
+                ToHost::Acknowledged(seq) => files.acknowledge(seq),
+                ToHost::Chunk { node, index, data } => chunks::arrive(files, (node, index), data),
+                ToHost::Start { job, spec, now } => order(Order::Start(job, spec, now)),
+                ToHost::Stream(stream, flow) => order(Order::Stream(stream, flow)),
+                ToHost::List => order(Order::List),
+                ToHost::End => order(Order::End),
+                ToHost::Welcome(_) => {}
+            }
+        }
+        if files.has_stale() {
+            order(Order::Invalidate);
+        }
+        match wire::receive(&mut receiver) {
+            Ok(more) => messages = more,
+            Err(error) => break tracing::debug!("home is lost: {error}"),
+        }
+    }
+    files.lose_home();
+    order(Order::End);
+}

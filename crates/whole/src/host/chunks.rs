@@ -1,0 +1,281 @@
+//! The content of home's files, in chunks: in the host's cache, and on their way there.
+
+use std::collections::VecDeque;
+use std::io::Read;
+use std::ops::Range;
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::Instant;
+
+use foldhash::HashMap;
+use node::cache::Store;
+use protocol::messages::supervisor_setup::Storage;
+use replica::{CHUNK_BYTES, NodeId, Version};
+use serde_bytes::ByteBuf;
+use sys::thread::lock;
+
+use super::files::{Files, Parked};
+use super::prefetch::Hint;
+use crate::window::Window;
+use crate::wire::{self, ToHome};
+
+/// The latest chunks stay in memory, up to so many bytes: the cache may be full or turned off.
+const RECENT_BYTES: usize = 16 << 20;
+/// An entry of the cache begins with so many bytes of its checksum. After a crash it may have other content.
+const CHECKSUM_BYTES: usize = 8;
+/// What a chunk counts as in the window, beyond its bytes.
+const OVERHEAD_BYTES: u64 = 1024;
+
+/// A file, and the index of one of its chunks.
+pub(super) type ChunkId = (NodeId, u64);
+type Key = [u8; 32];
+
+pub(super) struct Chunks {
+    store: Option<Store>,
+    /// Of home.
+    identity: [u8; 32],
+    pub(super) fetches: Mutex<Fetches>,
+    /// Wakes the thread that prefetches.
+    pub(super) prefetch_due: Condvar,
+}
+
+#[derive(Default)]
+pub(super) struct Fetches {
+    under_way: HashMap<ChunkId, Fetch>,
+    recent: HashMap<Key, Arc<[u8]>>,
+    /// The keys of the recent chunks, the oldest first.
+    ages: VecDeque<Key>,
+    recent_bytes: usize,
+    pub(super) window: Window,
+    pub(super) hints: Vec<Hint>,
+    is_lost: bool,
+}
+
+struct Fetch {
+    since: Instant,
+    bytes: u64,
+    calls: Vec<Parked>,
+}
+
+fn checksum(key: &Key, data: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    use std::hash::{BuildHasher, Hasher};
+    let mut hasher = foldhash::quality::FixedState::with_seed(0).build_hasher();
+    hasher.write(key);
+    hasher.write(data);
+    hasher.finish().to_le_bytes()
+}
+
+impl Chunks {
+    pub(super) fn new(storage: &Storage, identity: [u8; 32]) -> Chunks {
+        let store = storage
+            .directory
+            .clone()
+            .and_then(|directory| Store::open(directory, storage.bytes_max));
+        Chunks {
+            store,
+            identity,
+            fetches: Mutex::default(),
+            prefetch_due: Condvar::new(),
+        }
+    }
+
+    /// Whether a chunk that nobody waits for would be kept.
+    pub(super) fn has_cache(&self) -> bool {
+        self.store.is_some()
+    }
+
+    fn key(&self, version: &Version, index: u64) -> Key {
+        let mut name = Vec::new();
+        wire::encode(&(version, index, CHUNK_BYTES), &mut name);
+        blake3::keyed_hash(&self.identity, &name).into()
+    }
+
+    /// Calls `take` with a chunk, if it is here.
+    pub(super) fn get<T>(
+        &self,
+        version: &Version,
+        index: u64,
+        take: impl FnOnce(&[u8]) -> T,
+    ) -> Option<T> {
+        let key = self.key(version, index);
+        let recent = lock(&self.fetches).recent.get(&key).cloned();
+        if let Some(data) = recent {
+            return Some(take(&data));
+        }
+        let store = self.store.as_ref()?;
+        let bytes_max = CHECKSUM_BYTES as u64 + version.size.min(CHUNK_BYTES);
+        let mut entry = Vec::with_capacity(bytes_max as usize);
+        store
+            .get(&key)?
+            .take(bytes_max)
+            .read_to_end(&mut entry)
+            .ok()?;
+        let sound = entry
+            .split_first_chunk()
+            .filter(|(sum, data)| **sum == checksum(&key, data));
+        if sound.is_none() {
+            store.remove(&key);
+        }
+        sound.map(|(_, data)| take(data))
+    }
+
+    /// Fills `room` with the bytes at `offset`. Returns the indices of the chunks that are missing for that.
+    pub(super) fn read(&self, version: &Version, offset: u64, room: &mut [u8]) -> Vec<u64> {
+        let end = offset + room.len() as u64;
+        let mut copy = |index: u64, data: &[u8]| {
+            // A file that home has just cut is shorter than its version says. Its next version follows.
+            let first = index * CHUNK_BYTES;
+            let Range { start, end } = offset.max(first)..end.min(first + data.len() as u64);
+            if start < end {
+                room[(start - offset) as usize..(end - offset) as usize]
+                    .copy_from_slice(&data[(start - first) as usize..(end - first) as usize]);
+            }
+        };
+        let indices = offset / CHUNK_BYTES..end.div_ceil(CHUNK_BYTES);
+        indices
+            .filter(|index| {
+                self.get(version, *index, |data| copy(*index, data))
+                    .is_none()
+            })
+            .collect()
+    }
+
+    /// Adds a chunk to the cache.
+    pub(super) fn store(&self, version: &Version, index: u64, data: &[u8]) {
+        if let Some(store) = &self.store {
+            let key = self.key(version, index);
+            store.put(&key, &[&checksum(&key, data), data].concat());
+        }
+    }
+
+    /// Whether a chunk is in the cache.
+    pub(super) fn has(&self, version: &Version, index: u64) -> bool {
+        let key = self.key(version, index);
+        let is_recent = lock(&self.fetches).recent.contains_key(&key);
+        is_recent
+            || self
+                .store
+                .as_ref()
+                .is_some_and(|store| store.get(&key).is_some())
+    }
+
+    pub(super) fn hint(&self, hint: Hint) {
+        if self.has_cache() {
+            lock(&self.fetches).hints.push(hint);
+            self.prefetch_due.notify_one();
+        }
+    }
+
+    /// Returns the calls that wait. Later ones fail at once.
+    pub(super) fn lose_home(&self) -> Vec<Parked> {
+        let mut fetches = lock(&self.fetches);
+        fetches.is_lost = true;
+        fetches
+            .under_way
+            .drain()
+            .flat_map(|(_, fetch)| fetch.calls)
+            .collect()
+    }
+}
+
+impl Fetches {
+    /// Asks home for a chunk, unless it is under way. Returns the calls that wait for it, and whether it was asked for now.
+    pub(super) fn begin(
+        &mut self,
+        files: &Files,
+        (node, index): ChunkId,
+        version: &Version,
+    ) -> (&mut Vec<Parked>, bool) {
+        let mut is_new = false;
+        let fetch = self.under_way.entry((node, index)).or_insert_with(|| {
+            let bytes = OVERHEAD_BYTES
+                + version
+                    .size
+                    .saturating_sub(index * CHUNK_BYTES)
+                    .min(CHUNK_BYTES);
+            is_new = true;
+            self.window.begin(bytes);
+            files.home.send(&ToHome::Fetch { node, index });
+            Fetch {
+                since: Instant::now(),
+                bytes,
+                calls: Vec::new(),
+            }
+        });
+        (&mut fetch.calls, is_new)
+    }
+
+    fn remember(&mut self, key: Key, data: &Arc<[u8]>) {
+        let weight = |data: &Arc<[u8]>| data.len() + OVERHEAD_BYTES as usize;
+        if self.recent.contains_key(&key) {
+            return;
+        }
+        self.recent.insert(key, Arc::clone(data));
+        self.ages.push_back(key);
+        self.recent_bytes += weight(data);
+        while self.recent_bytes > RECENT_BYTES
+            && let Some(oldest) = self.ages.pop_front()
+        {
+            self.recent_bytes -= self.recent.remove(&oldest).as_ref().map_or(0, weight);
+        }
+    }
+}
+
+/// Reads a `range` of a file, from home if need be, and gives its bytes or an errno to `done`.
+pub(super) fn read(
+    files: &Arc<Files>,
+    id: NodeId,
+    range: Range<u64>,
+    done: impl FnOnce(Result<Vec<u8>, i32>) + Send + 'static,
+) {
+    loop {
+        let mut missing = match files.read(id, range.clone()) {
+            Ok(Err(missing)) => missing,
+            Ok(Ok(data)) => return done(Ok(data)),
+            Err(errno) => return done(Err(errno)),
+        };
+        let mut fetches = lock(&files.chunks.fetches);
+        missing.retain(|(version, index)| {
+            !fetches
+                .recent
+                .contains_key(&files.chunks.key(version, *index))
+        });
+        let Some((version, last)) = missing.pop() else {
+            continue;
+        };
+        if fetches.is_lost {
+            drop(fetches);
+            return done(Err(libc::EIO));
+        }
+        missing
+            .iter()
+            .for_each(|(version, index)| _ = fetches.begin(files, (id, *index), version));
+        let (calls, is_new) = fetches.begin(files, (id, last), &version);
+        calls.push(files.park(move |files, answer| match answer {
+            Ok(()) => read(files, id, range, done),
+            Err(errno) => done(Err(errno)),
+        }));
+        drop(fetches);
+        if is_new {
+            files.chunks.hint(Hint::Missed((id, last)));
+        }
+        return;
+    }
+}
+
+/// Takes in a chunk from home.
+pub(super) fn arrive(files: &Arc<Files>, (id, index): ChunkId, data: Result<ByteBuf, i32>) {
+    let version = lock(&files.state).replica.base(id);
+    let chunk = data.map(|data| Arc::<[u8]>::from(&data[..data.len().min(CHUNK_BYTES as usize)]));
+    let mut fetches = lock(&files.chunks.fetches);
+    let Some(fetch) = fetches.under_way.remove(&(id, index)) else {
+        return;
+    };
+    fetches.window.end(fetch.bytes, fetch.since.elapsed());
+    let known = version.zip(chunk.as_ref().ok());
+    known.inspect(|(version, data)| fetches.remember(files.chunks.key(version, index), data));
+    drop(fetches);
+    files.chunks.prefetch_due.notify_one();
+    let answer = chunk.as_ref().map(drop).map_err(|errno| *errno);
+    fetch.calls.into_iter().for_each(|call| call(files, answer));
+    known.inspect(|(version, data)| files.chunks.store(version, index, data));
+}

@@ -1,0 +1,119 @@
+//! The container as its parent sees it: namespaces, and the socket to their [init](super::init).
+
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+
+use anyhow::{Context, anyhow, bail};
+use sys::process::{self, Ids, Side};
+
+use super::init::{self, FromInit, ToInit};
+use super::processes::Processes;
+use crate::local;
+use crate::wire::Welcome;
+
+const NAMESPACES: i32 = libc::CLONE_NEWUSER
+    | libc::CLONE_NEWNS
+    | libc::CLONE_NEWPID
+    | libc::CLONE_NEWUTS
+    | libc::CLONE_NEWIPC
+    | libc::CLONE_NEWNET;
+
+/// Dropping it kills all of its processes.
+pub(super) struct Container {
+    init: i32,
+    pub(super) socket: UnixStream,
+    device: Option<OwnedFd>,
+}
+
+/// Tries whether this process can make a container. Call it as [`run`](super::run).
+///
+/// # Errors
+/// Why it cannot, and what to do.
+pub fn check() -> anyhow::Result<()> {
+    Container::start(process::ids()).map(drop)
+}
+
+impl Container {
+    /// Makes the namespaces, in which this user has the ids `inside`, and mounts a FUSE file system there.
+    pub(super) fn start(inside: Ids) -> anyhow::Result<Container> {
+        let refused = |error: io::Error| {
+            anyhow!(
+                "make namespaces: {error}{}",
+                sys::features::namespace_hint(&error)
+            )
+        };
+        let (socket, of_init) = UnixStream::pair().context("make a socket")?;
+        let init = match process::fork_into(NAMESPACES).map_err(refused)? {
+            Side::Parent(pid) => pid,
+            Side::Child => {
+                drop(socket);
+                process::exit_now(init::run(&of_init, inside))
+            }
+        };
+        drop(of_init);
+        let mut container = Container {
+            init,
+            socket,
+            device: None,
+        };
+        let outside = process::ids();
+        let maps = [
+            ("setgroups", "deny".to_owned()),
+            ("uid_map", format!("{} {} 1", inside.uid, outside.uid)),
+            ("gid_map", format!("{} {} 1", inside.gid, outside.gid)),
+        ];
+        for (name, text) in maps {
+            std::fs::write(format!("/proc/{init}/{name}"), text).map_err(refused)?;
+        }
+        local::send(&container.socket, &ToInit::Mount, &[]).context("tell the container's init")?;
+        container.device = Some(container.await_file()?);
+        Ok(container)
+    }
+
+    fn await_file(&self) -> anyhow::Result<OwnedFd> {
+        match local::receive(&self.socket).context("hear from the container's init")? {
+            (FromInit::Failed(why), _) => bail!(why),
+            (_, mut files) => files.pop().context("the container's init has sent no file"),
+        }
+    }
+
+    /// Returns the descriptor of `/dev/fuse` for its root.
+    pub(super) fn take_device(&mut self) -> anyhow::Result<OwnedFd> {
+        self.device
+            .take()
+            .context("the container's root is served already")
+    }
+
+    /// Has the init enter the root, which must be served by now.
+    pub(super) fn describe_home(&self, home: &Welcome) -> anyhow::Result<()> {
+        let enter = ToInit::Enter {
+            hostname: home.hostname.clone(),
+            pids: home.pids.clone(),
+        };
+        local::send(&self.socket, &enter, &[]).context("tell the container's init")
+    }
+
+    /// Waits until it has done so.
+    pub(super) fn await_root(&self) -> anyhow::Result<Processes> {
+        Ok(Processes::new(File::from(self.await_file()?)))
+    }
+
+    /// Kills all processes, and waits for their end.
+    pub(super) fn end(&mut self) {
+        if let init @ 1.. = std::mem::take(&mut self.init) {
+            // Neither fails: it is our child.
+            let _ =
+                sys::signal_sets::kill(init, libc::SIGKILL).and_then(|()| process::wait_for(init));
+        }
+    }
+}
+
+impl Drop for Container {
+    fn drop(&mut self) {
+        // Closing the device fails all calls that wait for it.
+        self.device = None;
+        self.end();
+    }
+}

@@ -1,0 +1,431 @@
+//! The replica as all threads share it. No I/O happens under its lock, and no thread waits for home: a call that needs home is parked.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::{Duration, Instant};
+
+use foldhash::HashMap;
+use protocol::messages::supervisor_setup::Storage;
+use replica::{
+    CHUNK_BYTES, Effect, Extent, NodeId, Refusal, Replica, Request, Seq, SpoolId, Update, Version,
+};
+use sys::thread::lock;
+
+use super::chunks::Chunks;
+use super::spool::{Disk, Spool};
+use crate::outbox::Outbox;
+use crate::window::Window;
+use crate::wire::{ToHome, Welcome};
+use crate::{clock, threads};
+
+/// Most entries of the log in memory. Beyond them changes wait until half are at home.
+const UNSENT_ENTRIES_MAX: usize = 200_000;
+/// Bytes that are written between two looks at the free room.
+const LOOK_EVERY_BYTES: u64 = 8 << 20;
+
+/// Repeats a call when home has answered, or fails it with an errno.
+pub(super) type Parked = Box<dyn FnOnce(&Arc<Files>, Result<(), i32>) + Send>;
+
+pub(super) struct Files {
+    pub(super) state: Mutex<State>,
+    /// Wakes the thread that sends the log.
+    pub(super) upload_due: Condvar,
+    acknowledged: Condvar,
+    pub(super) home: Arc<Outbox<ToHome>>,
+    pub(super) chunks: Chunks,
+    waits: Mutex<Waits>,
+    disk: Disk,
+    written_bytes: AtomicU64,
+}
+
+pub(super) struct State {
+    pub(super) replica: Replica,
+    pub(super) spools: HashMap<SpoolId, Arc<Spool>>,
+    /// The requests that are under way.
+    parked: HashMap<Request, Vec<Parked>>,
+    /// Calls that return when home has applied an entry.
+    syncs: Vec<(Seq, Parked)>,
+    /// What the kernel has cached, and home has changed.
+    stale: Vec<Effect>,
+    /// Somebody waits for the log up to this entry.
+    pub(super) wanted: Seq,
+    acknowledged: Seq,
+    /// The bytes of each batch that is under way, and when it was sent.
+    pub(super) batches: VecDeque<(u64, Instant)>,
+    pub(super) window: Window,
+    /// Jobs whose first process runs.
+    pub(super) jobs: usize,
+    /// Whether the container has any process.
+    pub(super) is_busy: bool,
+    /// An fsync below these directories does not wait for home.
+    pub(super) temporary: Vec<PathBuf>,
+    pub(super) is_lost: bool,
+}
+
+/// The time during which any call has waited for home's files.
+#[derive(Default)]
+struct Waits {
+    calls: usize,
+    since: Option<Instant>,
+    total: Duration,
+    count: u64,
+}
+
+impl Files {
+    pub(super) fn new(
+        welcome: &Welcome,
+        storage: &Storage,
+        home: &Arc<Outbox<ToHome>>,
+    ) -> anyhow::Result<Files> {
+        let chunks = Chunks::new(storage, welcome.identity);
+        let state = State {
+            replica: Replica::new(welcome.root.clone(), welcome.device),
+            spools: HashMap::default(),
+            parked: HashMap::default(),
+            syncs: Vec::new(),
+            stale: Vec::new(),
+            wanted: 0,
+            acknowledged: 0,
+            batches: VecDeque::new(),
+            window: Window::default(),
+            jobs: 0,
+            is_busy: false,
+            temporary: Vec::new(),
+            is_lost: false,
+        };
+        Ok(Files {
+            state: Mutex::new(state),
+            upload_due: Condvar::new(),
+            acknowledged: Condvar::new(),
+            home: Arc::clone(home),
+            chunks,
+            waits: Mutex::default(),
+            disk: Disk::open(storage.directory.as_deref())?,
+            written_bytes: 0.into(),
+        })
+    }
+
+    /// Calls `act` under the lock, and carries out the effects that it has had.
+    pub(super) fn with<T>(&self, act: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = lock(&self.state);
+        let result = act(&mut state);
+        let mut unused = Vec::new();
+        for effect in state.replica.take_effects() {
+            match effect {
+                Effect::Unspool(id) => unused.extend(state.spools.remove(&id)),
+                stale => state.stale.push(stale),
+            }
+        }
+        drop(state);
+        result
+    }
+
+    /// Makes a `call` of the replica, as often as it needs home, and gives the result or an errno to `done`.
+    pub(super) fn serve<T>(
+        self: &Arc<Self>,
+        mut call: impl FnMut(&mut Replica) -> Result<T, Refusal> + Send + 'static,
+        done: impl FnOnce(Result<T, i32>) + Send + 'static,
+    ) {
+        let answered = self.with(|state| match call(&mut state.replica) {
+            Ok(value) => Some((done, Ok(value))),
+            Err(Refusal::Errno(errno)) => Some((done, Err(errno))),
+            Err(Refusal::Miss(_)) if state.is_lost => Some((done, Err(libc::EIO))),
+            Err(Refusal::Miss(request)) => {
+                let again = self.park(move |files, answer| match answer {
+                    Ok(()) => files.serve(call, done),
+                    Err(errno) => done(Err(errno)),
+                });
+                self.ask(state, request).push(again);
+                None
+            }
+        });
+        if let Some((done, result)) = answered {
+            done(result);
+        }
+    }
+
+    /// Sends a request unless it is under way. Returns the calls that wait for it.
+    pub(super) fn ask<'a>(&self, state: &'a mut State, request: Request) -> &'a mut Vec<Parked> {
+        state.parked.entry(request).or_insert_with_key(|request| {
+            self.home.send(&ToHome::Request(request.clone()));
+            Vec::new()
+        })
+    }
+
+    /// Counts the time until `again` is called as a wait for home.
+    pub(super) fn park(
+        &self,
+        again: impl FnOnce(&Arc<Files>, Result<(), i32>) + Send + 'static,
+    ) -> Parked {
+        let mut waits = lock(&self.waits);
+        (waits.calls, waits.count) = (waits.calls + 1, waits.count + 1);
+        waits.since.get_or_insert_with(Instant::now);
+        Box::new(move |files, answer| {
+            let mut waits = lock(&files.waits);
+            waits.calls -= 1;
+            if waits.calls == 0
+                && let Some(since) = waits.since.take()
+            {
+                waits.total += since.elapsed();
+            }
+            drop(waits);
+            again(files, answer);
+        })
+    }
+
+    /// Returns the time for which calls have waited for home, and their number.
+    pub(super) fn waits(&self) -> (Duration, u64) {
+        let waits = lock(&self.waits);
+        (
+            waits.total + waits.since.map_or(Duration::ZERO, |since| since.elapsed()),
+            waits.count,
+        )
+    }
+
+    /// Ends the requests that are `answered`.
+    pub(super) fn resume(
+        self: &Arc<Self>,
+        answered: impl Fn(&Request) -> bool,
+        answer: Result<(), i32>,
+    ) {
+        let calls = Vec::from_iter(
+            lock(&self.state)
+                .parked
+                .extract_if(|request, _| answered(request)),
+        );
+        calls
+            .into_iter()
+            .flat_map(|(_, calls)| calls)
+            .for_each(|call| call(self, answer));
+    }
+
+    pub(super) fn update(self: &Arc<Self>, update: Update) {
+        let answer = match update {
+            Update::Entries {
+                dir,
+                is_complete: true,
+                ..
+            } => Some((dir, Ok(()))),
+            Update::Unlisted(dir, errno) => Some((dir, Err(errno))),
+            _ => None,
+        };
+        self.with(|state| state.replica.update(update));
+        if let Some((dir, answer)) = answer {
+            self.resume(|request| request.dir() == dir, answer);
+        }
+    }
+
+    /// Has the log sent up to entry `seq` without delay.
+    fn want(&self, state: &mut State, seq: Seq) -> Seq {
+        if seq > state.wanted {
+            state.wanted = seq;
+            self.upload_due.notify_one();
+        }
+        seq
+    }
+
+    /// Returns the entry that home has to apply before it may learn of the present state, and has that sent.
+    pub(super) fn barrier(&self) -> Seq {
+        self.with(|state| {
+            let seq = state.replica.barrier();
+            self.want(state, seq)
+        })
+    }
+
+    /// Calls `done` when home has a file on its disk.
+    pub(super) fn sync(self: &Arc<Self>, id: NodeId, done: Parked) {
+        let now = self.with(|state| {
+            let names = Vec::from_iter(
+                state
+                    .replica
+                    .places_upwards(id)
+                    .map(|place| place.name.as_os_str()),
+            );
+            let path = PathBuf::from("/").join(PathBuf::from_iter(names.into_iter().rev()));
+            if state.is_lost {
+                return Some((done, Err(libc::EIO)));
+            } else if state
+                .temporary
+                .iter()
+                .any(|directory| path.starts_with(directory))
+            {
+                return Some((done, Ok(())));
+            }
+            match state.replica.sync(id) {
+                Ok(seq) if seq > state.acknowledged => {
+                    self.want(state, seq);
+                    state.syncs.push((seq, self.park(done)));
+                    None
+                }
+                _ => Some((done, Ok(()))),
+            }
+        });
+        now.into_iter()
+            .for_each(|(done, answer)| done(self, answer));
+    }
+
+    /// Home has applied the next batch, and with it the log up to `seq`.
+    pub(super) fn acknowledge(self: &Arc<Self>, seq: Seq) {
+        let mut state = lock(&self.state);
+        state.acknowledged = seq.clamp(state.acknowledged, state.replica.sent());
+        if let Some((bytes, since)) = state.batches.pop_front() {
+            state.window.end(bytes, since.elapsed());
+        }
+        let done = Vec::from_iter(state.syncs.extract_if(.., |(wanted, _)| *wanted <= seq));
+        drop(state);
+        self.acknowledged.notify_all();
+        self.upload_due.notify_one();
+        done.into_iter().for_each(|(_, call)| call(self, Ok(())));
+    }
+
+    /// Waits until home has applied the log up to the entry that `entry` returns.
+    pub(super) fn await_home(&self, entry: impl FnOnce(&mut Replica) -> Seq) {
+        let seq = self.with(|state| {
+            let seq = entry(&mut state.replica);
+            self.want(state, seq)
+        });
+        drop(threads::wait(&self.acknowledged, &self.state, |state| {
+            state.acknowledged >= seq || state.is_lost
+        }));
+    }
+
+    pub(super) fn has_stale(&self) -> bool {
+        !lock(&self.state).stale.is_empty()
+    }
+
+    pub(super) fn take_stale(&self) -> Vec<Effect> {
+        std::mem::take(&mut lock(&self.state).stale)
+    }
+
+    /// Fails all calls that need home, also later ones.
+    pub(super) fn lose_home(self: &Arc<Self>) {
+        let syncs = self.with(|state| {
+            state.is_lost = true;
+            std::mem::take(&mut state.syncs)
+        });
+        self.acknowledged.notify_all();
+        syncs
+            .into_iter()
+            .for_each(|(_, call)| call(self, Err(libc::EIO)));
+        self.resume(|_| true, Err(libc::EIO));
+        self.chunks
+            .lose_home()
+            .into_iter()
+            .for_each(|call| call(self, Err(libc::EIO)));
+    }
+
+    /// Slows the job down before its changes fill the memory or the disk. Call it before a change that writes so many `bytes`.
+    pub(super) fn make_room(&self, bytes: u64) {
+        if lock(&self.state).replica.unsent_entries() > UNSENT_ENTRIES_MAX {
+            self.await_home(|replica| replica.head().midpoint(replica.sent()));
+        }
+        let before = self.written_bytes.fetch_add(bytes, Relaxed);
+        if before % LOOK_EVERY_BYTES + bytes >= LOOK_EVERY_BYTES && self.disk.is_short() {
+            self.await_home(|replica| replica.head());
+            self.retire_spools(false);
+        }
+    }
+
+    /// Writes `data` into a file, at `offset` or else at its end.
+    pub(super) fn write(
+        &self,
+        id: NodeId,
+        offset: Option<u64>,
+        data: &[u8],
+    ) -> Result<(), Refusal> {
+        self.make_room(data.len() as u64);
+        let (spool, size) = self.with(|state| {
+            let (spool, size) = state.replica.begin_write(id)?;
+            Ok((
+                Arc::clone(
+                    state
+                        .spools
+                        .entry(spool)
+                        .or_insert_with(|| self.disk.new_spool()),
+                ),
+                size,
+            ))
+        })?;
+        let start = offset.unwrap_or(size);
+        let written = spool.write(data, start);
+        let end = start
+            + if written.is_ok() {
+                data.len() as u64
+            } else {
+                0
+            };
+        self.with(|state| {
+            state
+                .replica
+                .end_write(id, start..end, offset.is_none(), clock::now())
+        })?;
+        written.map_err(|error| Refusal::Errno(error.raw_os_error().unwrap_or(libc::EIO)))
+    }
+
+    /// Returns the bytes of a file as far as it has this `range`, or the chunks that are missing for that.
+    pub(super) fn read(
+        &self,
+        id: NodeId,
+        range: Range<u64>,
+    ) -> Result<Result<Vec<u8>, Vec<(Version, u64)>>, i32> {
+        let state = lock(&self.state);
+        let extents = state.replica.read(id, range).or(Err(libc::ESTALE))?;
+        let spool = extents.iter().find_map(|extent| {
+            if let Extent::Spool(spool, _) = extent {
+                state.spools.get(spool).cloned()
+            } else {
+                None
+            }
+        });
+        drop(state);
+        let (mut data, mut missing) = (Vec::new(), Vec::new());
+        for extent in extents {
+            let (Extent::Home(_, range) | Extent::Spool(_, range) | Extent::Hole(range)) = &extent;
+            let start = data.len();
+            data.resize(start + (range.end - range.start) as usize, 0);
+            match &extent {
+                Extent::Hole(_) => {}
+                Extent::Spool(..) => spool
+                    .as_ref()
+                    .and_then(|spool| spool.read(&mut data[start..], range.start).ok())
+                    .ok_or(libc::EIO)?,
+                Extent::Home(version, _) => missing.extend(
+                    self.chunks
+                        .read(version, range.start, &mut data[start..])
+                        .into_iter()
+                        .map(|index| (*version, index)),
+                ),
+            }
+        }
+        Ok(if missing.is_empty() {
+            Ok(data)
+        } else {
+            Err(missing)
+        })
+    }
+
+    /// Frees the spools of all files that home has. `keeps_content`: they go into the cache, for the next container.
+    pub(super) fn retire_spools(&self, keeps_content: bool) {
+        let clean = lock(&self.state).replica.clean_spools();
+        for (id, version, _) in clean {
+            for index in 0..if keeps_content {
+                version.size.div_ceil(CHUNK_BYTES)
+            } else {
+                0
+            } {
+                let range = index * CHUNK_BYTES..(index + 1) * CHUNK_BYTES;
+                let is_written = lock(&self.state)
+                    .replica
+                    .read(id, range.clone())
+                    .is_ok_and(|parts| parts.iter().any(|part| matches!(part, Extent::Spool(..))));
+                if is_written && let Ok(Ok(data)) = self.read(id, range) {
+                    self.chunks.store(&version, index, &data);
+                }
+            }
+            self.with(|state| state.replica.evict(id));
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! The first process of a container. It builds the root, forks the [leader](super::leader) of each job, and reaps orphans.
+
+use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
+use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::UnixStream;
+
+use anyhow::{Context, bail};
+use nix::poll::PollFlags;
+use nix::sys::prctl;
+use nix::sys::signal::Signal;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+use sys::process::{self, Ids, Side};
+use sys::signal_sets::{self, Pending};
+
+use super::{leader, root};
+use crate::wire::JobId;
+use crate::{local, threads};
+
+/// The kernel uses no lower id again.
+const PID_MIN: i32 = 300;
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum ToInit {
+    /// Its ids are mapped. The answer has the descriptor of `/dev/fuse`.
+    Mount,
+    /// The answer has the descriptor of its `/proc`.
+    Enter { hostname: ByteBuf, pids: Vec<i32> },
+    /// Comes with the leader's socket.
+    Lead(JobId),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum FromInit {
+    Done,
+    Failed(String),
+    /// No process is left of the jobs up to this one.
+    Empty(JobId),
+}
+
+/// Returns the exit code. The container's processes end with this one.
+pub(super) fn run(parent: &UnixStream, ids: Ids) -> i32 {
+    let Err(error) = prepare(parent, ids).and_then(|()| serve(parent)) else {
+        return 0;
+    };
+    // The parent may have ended.
+    let _ = local::send(parent, &FromInit::Failed(format!("{error:#}")), &[]);
+    1
+}
+
+fn prepare(parent: &UnixStream, ids: Ids) -> anyhow::Result<()> {
+    prctl::set_pdeathsig(Signal::SIGKILL)?;
+    local::receive::<ToInit>(parent)?;
+    // Jobs must not reach this machine's files through our descriptors.
+    prctl::set_dumpable(false)?;
+    prctl::set_name(c"homenode-init")?;
+    process::discard(0..3)?;
+    let (place, device) = root::mount(ids)?;
+    local::send(parent, &FromInit::Done, &[device.as_fd()])?;
+    drop(device);
+    let (ToInit::Enter { hostname, pids }, _) = local::receive(parent)? else {
+        bail!("an unexpected order")
+    };
+    root::enter(place)?;
+    nix::unistd::sethostname(std::ffi::OsStr::from_bytes(&hostname))
+        .context("set the host name")?;
+    sys::loopback::bring_up().context("bring the loopback interface up")?;
+    let limit = sys::proc_text::read("/proc/sys/kernel/pid_max")
+        .ok()
+        .and_then(|text| text.trim().parse().ok());
+    let last = unused_pid(
+        &pids,
+        limit.unwrap_or(32_768),
+        RandomState::new().hash_one(0),
+    );
+    // A kernel without CONFIG_CHECKPOINT_RESTORE lacks the file. Then the ids begin at 2.
+    let _ = std::fs::write("/proc/sys/kernel/ns_last_pid", last.to_string());
+    Ok(local::send(
+        parent,
+        &FromInit::Done,
+        &[File::open("/proc")?.as_fd()],
+    )?)
+}
+
+/// Returns an id in the widest gap between home's `pids`, so that names such as `/tmp/work.$$` do not collide. Home's next processes
+/// may take the beginning of the gap, and other containers draw other numbers.
+fn unused_pid(pids: &[i32], limit: i32, random: u64) -> i32 {
+    let inner = pids
+        .iter()
+        .copied()
+        .filter(|pid| (PID_MIN..limit).contains(pid));
+    let bounds = Vec::from_iter([PID_MIN].into_iter().chain(inner).chain([limit]));
+    let gaps = bounds.windows(2).map(|pair| (pair[1] - pair[0], pair[0]));
+    let (width, start) = gaps.max().unwrap_or_default();
+    start + width / 4 + (random % (width.max(2) as u64 / 2)) as i32
+}
+
+fn serve(parent: &UnixStream) -> anyhow::Result<()> {
+    signal_sets::ignore(0);
+    signal_sets::block(u64::MAX);
+    let children = Pending::open(signal_sets::of(libc::SIGCHLD))?;
+    let mut last = 0;
+    loop {
+        let [order, _] = threads::poll(
+            [parent.as_fd(), children.as_fd()].map(|fd| Some((fd, PollFlags::POLLIN))),
+            None,
+        );
+        if !order.is_empty() {
+            let (ToInit::Lead(job), mut files) = local::receive(parent)? else {
+                bail!("an unexpected order")
+            };
+            let socket = UnixStream::from(files.pop().context("an order without its socket")?);
+            last = job;
+            match process::fork() {
+                Ok(Side::Child) => process::exit_now(leader::run(&socket)),
+                Ok(Side::Parent(_)) => {}
+                Err(error) => leader::refuse(&socket, format!("fork: {error}")),
+            }
+        }
+        children.take();
+        loop {
+            match signal_sets::changed_child() {
+                Ok(Some(_)) => {}
+                Ok(None) => break,
+                Err(_) => break local::send(parent, &FromInit::Empty(last), &[])?,
+            }
+        }
+    }
+}
+
+#[test]
+fn new_ids_begin_far_from_those_of_home() {
+    let pids = [1, 2, 900, 1000, 30_000, 2_000_000];
+    for random in [0, 1, 12_345, u64::MAX] {
+        assert!((8000..23_000).contains(&unused_pid(&pids, 32_768, random)));
+        assert!((2_500_000..3_700_000).contains(&unused_pid(&pids, 4 << 20, random)));
+    }
+}

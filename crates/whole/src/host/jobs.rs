@@ -1,0 +1,265 @@
+//! Carries out home's orders in their order. Before a job starts or gets input, the kernel forgets what home has changed.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use anyhow::Context;
+use foldhash::HashMap;
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use nix::time::ClockId;
+use replica::{Replica, Seq, Time};
+use sys::thread::lock;
+
+use super::container::Container;
+use super::files::Files;
+use super::fuse::Kernel;
+use super::init::{FromInit, ToInit};
+use super::leader::Report;
+use super::processes::Processes;
+use super::upload;
+use crate::job::{Channel, Exit, Spec};
+use crate::stream::{End, Side, Stream};
+use crate::wire::{Ending, Flow, JobId, StreamId, ToHome};
+use crate::{clock, local, threads};
+
+pub(super) enum Order {
+    Invalidate,
+    /// With home's time.
+    Start(JobId, Box<Spec>, Time),
+    Stream(StreamId, Flow),
+    /// No process is left of the jobs up to this one.
+    Empty(JobId),
+    List,
+    End,
+}
+
+pub(super) struct Jobs {
+    container: Container,
+    files: Arc<Files>,
+    kernel: Kernel,
+    processes: Arc<Processes>,
+    streams: HashMap<StreamId, Arc<Stream>>,
+    /// The last job that home has sent, and the last that the init has got.
+    received: JobId,
+    started: JobId,
+}
+
+struct HostSide {
+    files: Arc<Files>,
+    id: StreamId,
+    channel: Channel,
+}
+
+impl Side for HostSide {
+    fn send(&self, flow: Flow) {
+        self.files.home.send(&ToHome::Stream(self.id, flow));
+    }
+
+    fn mark(&self) -> Seq {
+        match self.channel {
+            // Progress is shown at once.
+            Channel::Console | Channel::Input => 0,
+            // No process is woken by it, so there is no hurry.
+            Channel::Log => lock(&self.files.state).replica.head(),
+            Channel::Output | Channel::Duplex => self.files.barrier(),
+        }
+    }
+
+    fn await_mark(&self, _: Seq) -> bool {
+        true
+    }
+}
+
+/// Returns our end of a new channel, and the job's.
+fn ends(channel: Channel) -> io::Result<(File, OwnedFd)> {
+    let (ours, theirs): (OwnedFd, OwnedFd) = match channel {
+        Channel::Console | Channel::Duplex => {
+            UnixStream::pair().map(|(ours, theirs)| (ours.into(), theirs.into()))?
+        }
+        Channel::Input => io::pipe().map(|(reader, writer)| (writer.into(), reader.into()))?,
+        Channel::Output | Channel::Log => {
+            io::pipe().map(|(reader, writer)| (reader.into(), writer.into()))?
+        }
+    };
+    fcntl(&ours, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+    Ok((ours.into(), theirs))
+}
+
+impl Jobs {
+    pub(super) fn new(
+        container: Container,
+        files: &Arc<Files>,
+        kernel: Kernel,
+        processes: Arc<Processes>,
+        orders: mpsc::Sender<Order>,
+    ) -> io::Result<Jobs> {
+        let init = container.socket.try_clone()?;
+        threads::spawn("from-init", move || {
+            // Sending fails only while this process ends.
+            while let Ok((FromInit::Empty(job), _)) = local::receive(&init) {
+                let _ = orders.send(Order::Empty(job));
+            }
+            let _ = orders.send(Order::End);
+        })?;
+        Ok(Jobs {
+            container,
+            files: Arc::clone(files),
+            kernel,
+            processes,
+            streams: HashMap::default(),
+            received: 0,
+            started: 0,
+        })
+    }
+
+    /// Returns when the container has ended, and its changes are at home if that can be reached.
+    pub(super) fn run(mut self, inbox: &mpsc::Receiver<Order>) {
+        for order in inbox {
+            match order {
+                Order::Invalidate => self.kernel.invalidate(self.files.take_stale()),
+                Order::Start(job, spec, now) => {
+                    self.received = job;
+                    if let Err(error) = self.start(job, &spec, now) {
+                        self.files
+                            .home
+                            .send(&ToHome::Ended(job, Err(format!("{error:#}"))));
+                        if !lock(&self.files.state).is_busy {
+                            self.report_idle();
+                        }
+                    }
+                }
+                Order::Stream(id, flow) => {
+                    if matches!(flow, Flow::Data { .. } | Flow::End { .. }) {
+                        self.catch_up();
+                    }
+                    self.streams.get(&id).map(|stream| stream.receive(flow));
+                }
+                Order::Empty(job) if job == self.started => self.report_idle(),
+                Order::Empty(_) => {}
+                Order::List => {
+                    let (home, processes) =
+                        (Arc::clone(&self.files.home), Arc::clone(&self.processes));
+                    // Without a thread home's question times out.
+                    let _ = threads::spawn("list", move || {
+                        home.send(&ToHome::Processes(processes.list()))
+                    });
+                }
+                Order::End => break,
+            }
+        }
+        self.container.end();
+        self.files.with(|state| state.jobs = 0);
+        self.files.await_home(Replica::barrier);
+    }
+
+    /// Lets the kernel show all that home has sent.
+    fn catch_up(&self) {
+        self.files.await_home(|replica| replica.last_refresh());
+        self.kernel.invalidate(self.files.take_stale());
+    }
+
+    fn report_idle(&mut self) {
+        self.files.with(|state| state.is_busy = false);
+        self.streams.retain(|_, stream| !stream.has_ended());
+        upload::report_used(&self.files);
+        self.files.home.send(&ToHome::Idle {
+            jobs: self.received,
+            after: self.files.barrier(),
+        });
+    }
+
+    fn start(&mut self, job: JobId, spec: &Spec, now: Time) -> anyhow::Result<()> {
+        self.catch_up();
+        self.files.with(|state| {
+            if state.jobs == 0 {
+                state.replica.adopt();
+                state.temporary.clear();
+            }
+            state.temporary.extend(
+                spec.temporary_directories()
+                    .filter(|directory| directory.parent().is_some()),
+            );
+        });
+        self.kernel.invalidate(self.files.take_stale());
+        clock::await_time(ClockId::CLOCK_REALTIME, now)
+            .map_err(|seconds| anyhow::anyhow!(clock::complaint(-seconds)))?;
+        let (socket, of_leader) = UnixStream::pair()?;
+        let channels = spec
+            .streams()
+            .map(|channel| Ok((channel, ends(channel)?)))
+            .collect::<io::Result<Vec<_>>>()
+            .context("make the job's pipes")?;
+        let (mut streams, mut of_job) = (Vec::new(), Vec::new());
+        for (index, (channel, (ours, theirs))) in (0..).zip(channels) {
+            let side = HostSide {
+                files: Arc::clone(&self.files),
+                id: (job, index),
+                channel,
+            };
+            let stream = Stream::start(ours, channel, End::Host, side).context("start a thread")?;
+            self.streams.insert((job, index), Arc::clone(&stream));
+            streams.push(stream);
+            of_job.push(theirs);
+        }
+        let (files, waits, spec) = (Arc::clone(&self.files), self.files.waits(), spec.clone());
+        local::send(
+            &self.container.socket,
+            &ToInit::Lead(job),
+            &[of_leader.as_fd()],
+        )
+        .context("tell the container's init")?;
+        self.started = job;
+        self.files
+            .with(|state| (state.jobs, state.is_busy) = (state.jobs + 1, true));
+        self.files.upload_due.notify_one();
+        let watch = move || {
+            // If it fails, the leader's report says why.
+            let _ = local::send(
+                &socket,
+                &spec,
+                &Vec::from_iter(of_job.iter().map(AsFd::as_fd)),
+            );
+            drop((spec, of_job));
+            // A leader that is killed takes its job along, as at the container's end.
+            let killed = || {
+                Ok(Exit {
+                    status: libc::SIGKILL,
+                    ..Exit::default()
+                })
+            };
+            let report = local::receive(&socket).map_or_else(|_| killed(), |(report, _)| report);
+            conclude(&files, job, report, &streams, waits);
+        };
+        threads::spawn("job", watch)
+            .inspect_err(|_| self.files.with(|state| state.jobs -= 1))
+            .context("start a thread")
+    }
+}
+
+/// Tells home that a job has ended. `before`: the [waits](Files::waits) at its start.
+fn conclude(
+    files: &Files,
+    job: JobId,
+    report: Report,
+    streams: &[Arc<Stream>],
+    before: (Duration, u64),
+) {
+    files.with(|state| state.jobs = state.jobs.saturating_sub(1));
+    files.upload_due.notify_one();
+    let after = files.barrier();
+    streams.iter().for_each(|stream| stream.flush());
+    upload::report_used(files);
+    let (waited, misses) = files.waits();
+    let ending = report.map(|exit| Ending {
+        exit,
+        after,
+        now: clock::now(),
+        waited: waited - before.0,
+        misses: misses - before.1,
+    });
+    files.home.send(&ToHome::Ended(job, ending));
+}

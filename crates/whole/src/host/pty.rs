@@ -1,0 +1,171 @@
+//! A job's pseudoterminal. [`crate::console`] says how it mirrors home's terminal.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::time::Duration;
+
+use nix::poll::PollFlags;
+use nix::unistd::{Pid, tcgetpgrp, tcsetpgrp};
+use sys::terminal::{self, LOCAL_FLAGS, Modes, OUTPUT_FLAGS, Size};
+
+use crate::console::{FromLeader, PIECE_BYTES};
+use crate::job::Terminal;
+use crate::threads;
+
+/// The first byte of a read in packet mode, if data follow; and the bit that says that the modes were set. ioctl_tty(2).
+const PACKET_DATA: u8 = 0;
+const PACKET_MODES: u8 = 64;
+/// How often waiting input is offered: no event tells that a line has been read.
+const FEED_EVERY: Duration = Duration::from_millis(5);
+/// Most reads at the command's end. They take more than a pseudoterminal holds, and other processes may write on.
+const DRAIN_READS_MAX: usize = 256;
+
+pub(super) struct Pty {
+    master: File,
+    slave: File,
+    /// As home has them.
+    modes: Modes,
+    /// Input that the job has no room for yet.
+    typed: VecDeque<Vec<u8>>,
+}
+
+fn with_external_editing(mut modes: Modes) -> Modes {
+    modes[LOCAL_FLAGS] |= libc::EXTPROC;
+    modes
+}
+
+impl Pty {
+    pub(super) fn open(home: &Terminal) -> io::Result<Pty> {
+        let (master, slave) = terminal::open_pair()?;
+        terminal::set_modes(&slave, with_external_editing(home.modes))?;
+        terminal::set_size(&slave, home.size)?;
+        if home.is_controlling {
+            terminal::control(&slave)?;
+        }
+        Ok(Pty {
+            master,
+            slave,
+            modes: home.modes,
+            typed: VecDeque::new(),
+        })
+    }
+
+    pub(super) fn slave(&self) -> &File {
+        &self.slave
+    }
+
+    /// Makes a group the foreground one, if this is the controlling terminal.
+    pub(super) fn give_to(&self, group: Pid) {
+        let _ = tcsetpgrp(&self.slave, group);
+    }
+
+    pub(super) fn foreground(&self) -> Option<i32> {
+        tcgetpgrp(&self.master)
+            .ok()
+            .map(Pid::as_raw)
+            .filter(|group| *group > 0)
+    }
+
+    pub(super) fn resize(&self, size: Size) {
+        // It fails for no open terminal.
+        let _ = terminal::set_size(&self.master, size);
+    }
+
+    pub(super) fn events(&self) -> (BorrowedFd<'_>, PollFlags) {
+        (self.master.as_fd(), PollFlags::POLLIN)
+    }
+
+    /// Returns the time after which [`feed`](Self::feed) is due.
+    pub(super) fn patience(&self) -> Option<Duration> {
+        (!self.typed.is_empty()).then_some(FEED_EVERY)
+    }
+
+    pub(super) fn queue(&mut self, typed: Vec<u8>) {
+        self.typed.push_back(typed);
+    }
+
+    /// Passes input on. In canonical mode that is a line at a time, since one read would take all.
+    pub(super) fn feed(&mut self) -> Option<FromLeader> {
+        let (is_canonical, mut taken) = (self.modes[LOCAL_FLAGS] & libc::ICANON != 0, 0);
+        while let Some(typed) = self.typed.front_mut() {
+            if is_canonical {
+                // A poll waits until earlier input has passed the kernel's buffer.
+                threads::poll(
+                    [Some((self.slave.as_fd(), PollFlags::POLLIN))],
+                    Some(Duration::ZERO),
+                );
+                if sys::room::unread(&self.slave).is_ok_and(|bytes| bytes > 0) {
+                    break;
+                }
+            }
+            if typed.is_empty() {
+                // Alone in the buffer, this character is read as the end.
+                typed.push(terminal::end_of_file(&self.modes));
+            }
+            let Ok(bytes) = self.master.write(typed) else {
+                break;
+            };
+            typed.drain(..bytes);
+            taken += u32::from(self.typed.pop_front_if(|typed| typed.is_empty()).is_some());
+        }
+        (taken > 0).then_some(FromLeader::Taken(taken))
+    }
+
+    /// Returns what the job has done next.
+    pub(super) fn read(&mut self) -> Option<FromLeader> {
+        let mut packet = [0; 1 + PIECE_BYTES];
+        loop {
+            let bytes = self.master.read(&mut packet).ok()?;
+            match *packet[..bytes].split_first()?.0 {
+                PACKET_DATA => {
+                    return Some(FromLeader::Shown(
+                        as_written(&packet[1..bytes], &self.modes).into(),
+                    ));
+                }
+                status if status & PACKET_MODES != 0 => {
+                    let mut modes = terminal::modes(&self.slave).ok()?;
+                    if modes != with_external_editing(modes) {
+                        terminal::set_modes(&self.slave, with_external_editing(modes)).ok()?;
+                    }
+                    modes[LOCAL_FLAGS] &= !libc::EXTPROC;
+                    if std::mem::replace(&mut self.modes, modes) != modes {
+                        return Some(FromLeader::Modes(modes));
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns all that the job has done so far.
+    pub(super) fn drain(&mut self) -> Vec<FromLeader> {
+        std::iter::from_fn(|| self.read())
+            .take(DRAIN_READS_MAX)
+            .collect()
+    }
+
+    /// Discards the output of the processes that the command has left, until none has the terminal open.
+    pub(super) fn outlast_writers(mut self) {
+        drop(self.slave);
+        while !self
+            .master
+            .read(&mut [0; PIECE_BYTES])
+            .is_err_and(|error| error.kind() != ErrorKind::WouldBlock)
+        {
+            threads::poll([Some((self.master.as_fd(), PollFlags::POLLIN))], None);
+        }
+    }
+}
+
+/// Removes the carriage returns that the pseudoterminal has added: home's terminal adds them again.
+fn as_written(shown: &[u8], modes: &Modes) -> Vec<u8> {
+    const ADDS: u32 = libc::OPOST | libc::ONLCR;
+    let is_added =
+        |at: usize| modes[OUTPUT_FLAGS] & ADDS == ADDS && shown[at..].starts_with(b"\r\n");
+    (0..shown.len())
+        .filter(|at| !is_added(*at))
+        .map(|at| shown[at])
+        .collect()
+}

@@ -1,0 +1,135 @@
+//! The container's tree of mounts: home's files, with a `/proc`, `/sys` and `/dev` of its own.
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+
+use anyhow::{Context, anyhow};
+use nix::errno::Errno;
+use nix::mount::{MntFlags, MsFlags, umount2};
+use sys::process::Ids;
+
+/// Directories that the root may cover for a moment. The first that exists is taken.
+const PLACES: [&str; 3] = ["/tmp", "/mnt", "/var/tmp"];
+/// The devices that are the same on every machine.
+const DEVICES: [&str; 6] = ["null", "zero", "full", "random", "urandom", "tty"];
+const LINKS: [(&str, &str); 5] = [
+    ("ptmx", "pts/ptmx"),
+    ("fd", "/proc/self/fd"),
+    ("stdin", "/proc/self/fd/0"),
+    ("stdout", "/proc/self/fd/1"),
+    ("stderr", "/proc/self/fd/2"),
+];
+const PLAIN: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV);
+const NO_TEXT: Option<&str> = None;
+
+fn mount_new(kind: &str, at: &str, flags: MsFlags, options: &str) -> nix::Result<()> {
+    nix::mount::mount(Some(kind), at, Some(kind), flags, Some(options))
+}
+
+fn bind(from: &str, at: &str) -> nix::Result<()> {
+    nix::mount::mount(
+        Some(from),
+        at,
+        NO_TEXT,
+        MsFlags::MS_BIND | MsFlags::MS_REC,
+        NO_TEXT,
+    )
+}
+
+fn refusal(what: &str, errno: Errno) -> anyhow::Error {
+    anyhow!(
+        "{what}: {}{}",
+        errno.desc(),
+        sys::features::namespace_hint(&errno.into())
+    )
+}
+
+/// Mounts a FUSE file system that only these ids may use. Returns its place, and the descriptor that serves it.
+pub(super) fn mount(ids: Ids) -> anyhow::Result<(&'static str, File)> {
+    nix::mount::mount(
+        NO_TEXT,
+        "/",
+        NO_TEXT,
+        MsFlags::MS_REC | MsFlags::MS_PRIVATE,
+        NO_TEXT,
+    )
+    .map_err(|errno| refusal("mount in a user namespace", errno))?;
+    let device = File::options().read(true).write(true).open("/dev/fuse").map_err(|error| match error.raw_os_error() {
+        Some(libc::EACCES) => anyhow!("this user may not open /dev/fuse, until the administrator runs: chmod 666 /dev/fuse"),
+        _ => anyhow!("open /dev/fuse: {error}; the administrator provides it by `modprobe fuse`, or by `docker run --device /dev/fuse`"),
+    })?;
+    let place = PLACES
+        .into_iter()
+        .find(|place| Path::new(place).is_dir())
+        .context("there is no /tmp")?;
+    // The kernel lets a user mount a /proc only where one is fully visible already.
+    mount_new("proc", place, PLAIN | MsFlags::MS_NOEXEC, "").and_then(|()| umount2(place, MntFlags::empty())).map_err(|errno| {
+        anyhow!(
+            "mount /proc: {}; parts of this machine's /proc are masked, which its administrator ends by `docker run --security-opt \
+             systempaths=unconfined`, or by ProtectKernelTunables=no in `systemctl edit`",
+            errno.desc()
+        )
+    })?;
+    let options = format!(
+        "fd={},rootmode=40000,user_id={},group_id={},default_permissions",
+        device.as_raw_fd(),
+        ids.uid,
+        ids.gid
+    );
+    nix::mount::mount(
+        Some("home"),
+        place,
+        Some("fuse.homenode"),
+        PLAIN | MsFlags::MS_NOATIME,
+        Some(&*options),
+    )
+    .map_err(|errno| refusal("mount a FUSE file system", errno))?;
+    Ok((place, device))
+}
+
+/// Completes the tree at `place`, and makes it the root. Nothing else of this machine's files stays in reach.
+pub(super) fn enter(place: &str) -> anyhow::Result<()> {
+    std::env::set_current_dir(place).context("enter home's root directory")?;
+    mount_new("proc", "proc", PLAIN | MsFlags::MS_NOEXEC, "").context("mount /proc")?;
+    let read_only = PLAIN | MsFlags::MS_NOEXEC | MsFlags::MS_RDONLY;
+    // Programs count cores and memory by these. They do without where home or this machine lacks them.
+    if mount_new("sysfs", "sys", read_only, "")
+        .or_else(|_| bind("/sys", "sys"))
+        .is_ok()
+    {
+        let _ = bind("/sys/fs/cgroup", "sys/fs/cgroup");
+    }
+    make_devices().context("make /dev")?;
+    // Unlike chroot(2) this lets jobs make user namespaces.
+    nix::unistd::pivot_root(".", ".")
+        .and_then(|()| umount2(".", MntFlags::MNT_DETACH))
+        .context("change the root")?;
+    Ok(std::env::set_current_dir("/")?)
+}
+
+fn make_devices() -> anyhow::Result<()> {
+    mount_new("tmpfs", "dev", MsFlags::MS_NOSUID, "mode=755")?;
+    for name in DEVICES {
+        let (own, inner) = (format!("/dev/{name}"), format!("dev/{name}"));
+        if !fs::metadata(&own).is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+            File::create(&inner)?;
+            bind(&own, &inner).context(own)?;
+        }
+    }
+    LINKS
+        .iter()
+        .try_for_each(|(name, target)| symlink(target, format!("dev/{name}")))?;
+    ["dev/pts", "dev/shm"]
+        .into_iter()
+        .try_for_each(fs::create_dir)?;
+    mount_new(
+        "devpts",
+        "dev/pts",
+        MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC,
+        "newinstance,ptmxmode=666,mode=620",
+    )?;
+    Ok(mount_new("tmpfs", "dev/shm", PLAIN, "mode=1777")?)
+}

@@ -1,0 +1,193 @@
+//! The thread that sends the log home. An entry waits for a moment, unless somebody waits for it: most temporary files never cross.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use foldhash::HashSet;
+use protocol::{Kind, Sender};
+use replica::{Change, Seq, Step};
+use sys::thread::lock;
+
+use super::files::{Files, State};
+use super::processes::Processes;
+use crate::threads;
+use crate::wire::{self, Batch, Progress, ToHome};
+
+/// An entry is sent after one to two of these.
+const TICK: Duration = Duration::from_millis(400);
+const BATCH_BYTES: u64 = 256 << 10;
+/// Most ids in one message.
+const USED_MAX: usize = 32 << 10;
+
+struct Upload {
+    files: Arc<Files>,
+    processes: Arc<Processes>,
+    lane: Sender,
+    next_tick: Instant,
+    /// The log's head at the last tick, and at the one before.
+    young: Seq,
+    ripe: Seq,
+    /// The time that calls had waited at the last tick, and what home has been told.
+    waited: Duration,
+    progress: Progress,
+}
+
+pub(super) fn start(
+    files: &Arc<Files>,
+    processes: &Arc<Processes>,
+    lane: Sender,
+) -> io::Result<()> {
+    let upload = Upload {
+        files: Arc::clone(files),
+        processes: Arc::clone(processes),
+        lane,
+        next_tick: Instant::now(),
+        young: 0,
+        ripe: 0,
+        waited: Duration::ZERO,
+        progress: Progress::default(),
+    };
+    threads::spawn("upload", move || {
+        let Err(error) = upload.run();
+        // The job's changes have no way home.
+        eprintln!("send the changes of files home: {error:#}");
+        sys::process::exit_now(1)
+    })
+}
+
+/// Tells home which of its files jobs have begun to use.
+pub(super) fn report_used(files: &Files) {
+    let used = lock(&files.state).replica.take_used();
+    used.chunks(USED_MAX)
+        .for_each(|used| files.home.send(&ToHome::Used(used.to_vec())));
+}
+
+impl Upload {
+    fn run(mut self) -> anyhow::Result<std::convert::Infallible> {
+        let files = Arc::clone(&self.files);
+        loop {
+            let is_awake = |state: &State| {
+                state.is_busy
+                    || state.replica.head() > state.replica.sent()
+                    || self.progress != Progress::default()
+            };
+            drop(threads::wait(&files.upload_due, &files.state, is_awake));
+            let is_due = |state: &State| state.wanted.max(self.ripe) > state.replica.sent();
+            drop(threads::wait_within(
+                &files.upload_due,
+                &files.state,
+                self.next_tick.saturating_duration_since(Instant::now()),
+                is_due,
+            ));
+            self.tick();
+            self.send()?;
+        }
+    }
+
+    /// Ages the log and reports to home, if that is due.
+    fn tick(&mut self) {
+        if Instant::now() < self.next_tick {
+            return;
+        }
+        self.next_tick = Instant::now() + TICK;
+        let state = lock(&self.files.state);
+        self.ripe = std::mem::replace(&mut self.young, state.replica.head());
+        // Counting takes time, and matters only if somebody waits.
+        let unsent_bytes = if state.wanted > state.replica.sent() {
+            state.replica.unsent_bytes()
+        } else {
+            0
+        };
+        drop(state);
+        report_used(&self.files);
+        let waited = self.files.waits().0;
+        let is_waiting = waited - std::mem::replace(&mut self.waited, waited) > TICK / 2;
+        let progress = Progress {
+            is_waiting,
+            unsent_bytes,
+        };
+        if std::mem::replace(&mut self.progress, progress) != progress {
+            self.files.home.send(&ToHome::Progress(progress));
+        }
+    }
+
+    /// Sends all entries that are due.
+    fn send(&mut self) -> anyhow::Result<()> {
+        let files = Arc::clone(&self.files);
+        let state = lock(&files.state);
+        let until = state.wanted.max(self.ripe);
+        if until <= state.replica.sent() && !state.replica.has_unfinished() {
+            return Ok(());
+        }
+        // What a daemon holds open is finished when no job runs: it may never close it.
+        let needs_writers = state.jobs > 0
+            && (state.replica.unsent_entries() > 0 || state.replica.has_unfinished());
+        drop(state);
+        let open = if needs_writers {
+            self.processes.open_for_writing()
+        } else {
+            HashSet::default()
+        };
+        while self.send_batch(until, &open)? < until {
+            self.tick();
+        }
+        Ok(())
+    }
+
+    /// Returns the entry that has been reached.
+    fn send_batch(&mut self, until: Seq, open: &HashSet<u64>) -> anyhow::Result<Seq> {
+        // Only a running job has requests that a full link would delay.
+        let mut state = threads::wait(&self.files.upload_due, &self.files.state, |state| {
+            state.window.has_room() || state.jobs == 0
+        });
+        let before = state.replica.sent();
+        // The kernel shows the id until it has asked for the attributes.
+        let batch = state.replica.take(until, BATCH_BYTES, |id, ino| {
+            open.contains(&id.0) || open.contains(&ino)
+        });
+        if batch.steps.is_empty() && batch.reached == before {
+            return Ok(before);
+        }
+        let (mut bytes, mut steps) = (0, Vec::new());
+        for step in batch.steps {
+            let spool = if let Step::Write { spool, .. } = &step {
+                state.spools.get(spool).cloned()
+            } else {
+                None
+            };
+            bytes += step.bytes();
+            steps.push((step, spool));
+        }
+        state.window.begin(bytes);
+        state.batches.push_back((bytes, Instant::now()));
+        drop(state);
+        let changes = steps.into_iter().map(|(step, spool)| match step {
+            Step::Change(change) => Ok(change),
+            Step::Write {
+                file,
+                range,
+                is_append,
+                ..
+            } => {
+                let mut data = vec![0; (range.end - range.start) as usize];
+                spool
+                    .ok_or(io::ErrorKind::NotFound)?
+                    .read(&mut data, range.start)?;
+                Ok(Change::Write {
+                    file,
+                    offset: range.start,
+                    is_append,
+                    data: data.into(),
+                })
+            }
+        });
+        let batch = Batch {
+            changes: changes.collect::<io::Result<_>>()?,
+            reached: batch.reached,
+        };
+        wire::encode(&batch, self.lane.begin());
+        self.lane.send_packed(Kind::Whole, 0)?;
+        Ok(batch.reached)
+    }
+}

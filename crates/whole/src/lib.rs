@@ -1,0 +1,30 @@
+//! `mosexec --whole`: a job runs on one host as ordinary processes, in a container whose root is a replica of home's files.
+//! `docs/design/whole.md` has the rules and their reasons.
+//!
+//! | process | module | job |
+//! |---|---|---|
+//! | mosexec | `client` | describes the job, mirrors its terminal, passes on signals, ends as the job has |
+//! | the *deputy*, at home | `deputy`, `mirror` | one for each container: serves files and streams, and lingers |
+//! | the runtime, on the host | `host` | serves the container's root, sends the log, starts jobs |
+//! | all | `wire`, `local`, `requests`, `console`, `job` | messages |
+//! | both ends | `stream`, `outbox`, `window`, `clock`, `threads` | relaying and pacing |
+#![forbid(unsafe_code)]
+
+mod client;
+mod clock;
+mod console;
+mod deputy;
+pub mod host;
+mod job;
+mod local;
+mod mirror;
+mod outbox;
+mod requests;
+mod stream;
+mod threads;
+mod window;
+mod wire;
+
+pub use client::{Options, Wanted, is_within, run};
+pub use deputy::{DEPUTY, serve};
+pub use requests::{Container, Description, containers};

@@ -1,0 +1,439 @@
+//! Home's record of the files that a replica knows. It answers the replica's requests, applies its log, and finds home's own changes.
+//!
+//! Every path is made of checked names and opened without following links, so a replica reaches only what it has been shown.
+
+mod apply;
+mod conflicts;
+mod content;
+mod listing;
+mod status;
+mod watch;
+
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use foldhash::{HashMap, HashSet};
+use replica::{Found, Kind, Name, NodeId, Place, Seq, Update};
+use rustix::fs::{Mode, OFlags, ResolveFlags};
+use rustix::io::{Errno, Result};
+
+use status::{Identity, Rights, Stamp, Status};
+
+/// Directories of the root that a container has for itself.
+pub(crate) const OWN_DIRECTORIES: [&str; 3] = ["proc", "sys", "dev"];
+/// Most directories above a file.
+const DEPTH_MAX: usize = 4096;
+/// Most directories that stay open between two calls of [`Mirror::finish`].
+const OPEN_MAX: usize = 128;
+
+/// A file that the replica knows.
+struct Known {
+    identity: Identity,
+    stamp: Stamp,
+    epoch: u32,
+    /// The epoch of home's last change of the content. A job that has seen only an earlier one is in conflict with it.
+    written: u32,
+    /// The latest last.
+    names: Vec<Place>,
+    /// The last name that it has lost.
+    former: Option<Place>,
+    /// Whether the job has written it, and not set its times yet.
+    is_unfinished: bool,
+    listing: Option<Box<Listing>>,
+}
+
+/// What the replica knows of a directory.
+#[derive(Default)]
+struct Listing {
+    /// `None`: the name does not exist. Only an incomplete listing has such entries.
+    entries: HashMap<Name, Option<NodeId>>,
+    is_complete: bool,
+    watch: Option<i32>,
+    /// Whether the user may rename the files of others in it, or it holds ssh's configuration: see [`replica::Ownership::Lent`].
+    lends: Lends,
+    /// Requests for it, and for its subdirectories.
+    misses: u32,
+    misses_below: u32,
+}
+
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
+enum Lends {
+    #[default]
+    Nothing,
+    Files,
+    Everything,
+}
+
+/// The record for one replica.
+pub(crate) struct Mirror {
+    root: Arc<OwnedFd>,
+    /// The host's name, for the names of conflicting files.
+    host: String,
+    rights: Rights,
+    nodes: HashMap<NodeId, Known>,
+    by_identity: HashMap<Identity, NodeId>,
+    next_node: u64,
+    /// A directory of each mount, and whether inotify reports all changes there.
+    mounts: HashMap<u64, (NodeId, bool)>,
+    /// Files that have lost their last name since [`finish`](Self::finish).
+    orphans: HashSet<NodeId>,
+    open_directories: HashMap<NodeId, Arc<OwnedFd>>,
+    watches: watch::Watches,
+    prefetch: listing::Prefetch,
+    readers: content::Readers,
+    applying: apply::Applying,
+    conflicts: conflicts::Conflicts,
+    applied: Seq,
+    updates: Vec<Update>,
+}
+
+impl Mirror {
+    /// Begins a record of the files below `root`. Returns it with that directory.
+    pub(crate) fn new(root: &std::path::Path, host: &str) -> Result<(Mirror, Found)> {
+        let root = rustix::fs::open(
+            root,
+            OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
+            Mode::empty(),
+        )?;
+        let status = Status::of(&root)?;
+        let mut mirror = Mirror {
+            root: Arc::new(root),
+            host: host.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_"),
+            rights: Rights::of_process(),
+            nodes: HashMap::default(),
+            by_identity: HashMap::default(),
+            next_node: NodeId::ROOT.0,
+            mounts: HashMap::default(),
+            orphans: HashSet::default(),
+            open_directories: HashMap::default(),
+            watches: watch::Watches::new(),
+            prefetch: listing::Prefetch::default(),
+            readers: content::Readers::default(),
+            applying: apply::Applying::default(),
+            conflicts: conflicts::Conflicts::default(),
+            applied: 0,
+            updates: Vec::new(),
+        };
+        let id = mirror.add(None, &status);
+        let found = mirror.describe(id, &status)?;
+        Ok((mirror, found))
+    }
+
+    /// Ends a round of calls: closes the directories, and returns the updates for the replica.
+    pub(crate) fn finish(&mut self) -> Vec<Update> {
+        let mut gone = Vec::new();
+        let mut orphans = Vec::from_iter(self.orphans.drain());
+        while let Some(id) = orphans.pop() {
+            let Some(known) = self
+                .nodes
+                .get_mut(&id)
+                .filter(|known| known.names.is_empty())
+            else {
+                continue;
+            };
+            if self.by_identity.get(&known.identity) == Some(&id) {
+                self.by_identity.remove(&known.identity);
+            }
+            let names = known
+                .listing
+                .iter()
+                .flat_map(|listing| listing.entries.keys().cloned());
+            for name in Vec::from_iter(names) {
+                self.set_entry(&Place { dir: id, name }, None);
+            }
+            self.unwatch(id);
+            orphans.extend(self.orphans.drain());
+            gone.push(id);
+        }
+        self.updates
+            .extend(gone.chunks(4096).map(|ids| Update::Gone(ids.to_vec())));
+        self.open_directories.clear();
+        std::mem::take(&mut self.updates)
+    }
+
+    /// Returns the path that a file has, or has had last.
+    pub(crate) fn path(&self, id: NodeId) -> PathBuf {
+        let place_of = |id: NodeId| {
+            self.nodes
+                .get(&id)
+                .and_then(|known| known.names.last().or(known.former.as_ref()))
+        };
+        let places = std::iter::successors(place_of(id), |place| place_of(place.dir));
+        let names = Vec::from_iter(places.take(DEPTH_MAX).map(|place| place.name.as_os_str()));
+        PathBuf::from("/").join(PathBuf::from_iter(names.into_iter().rev()))
+    }
+
+    fn path_at(&self, place: &Place) -> PathBuf {
+        self.path(place.dir).join(place.name.as_os_str())
+    }
+
+    fn known(&self, id: NodeId) -> Result<&Known> {
+        self.nodes.get(&id).ok_or(Errno::STALE)
+    }
+
+    fn known_mut(&mut self, id: NodeId) -> Result<&mut Known> {
+        self.nodes.get_mut(&id).ok_or(Errno::STALE)
+    }
+
+    fn listing(&self, dir: NodeId) -> Result<&Listing> {
+        self.known(dir)?.listing.as_deref().ok_or(Errno::NOTDIR)
+    }
+
+    fn listing_mut(&mut self, dir: NodeId) -> Result<&mut Listing> {
+        self.known_mut(dir)?
+            .listing
+            .as_deref_mut()
+            .ok_or(Errno::NOTDIR)
+    }
+
+    fn place(&self, id: NodeId) -> Result<Place> {
+        self.known(id)?.names.last().cloned().ok_or(Errno::STALE)
+    }
+
+    /// Returns what the replica has been told of a name. `None`: nothing.
+    fn entry(&self, place: &Place) -> Option<Option<NodeId>> {
+        let listing = self.listing(place.dir).ok()?;
+        listing
+            .entries
+            .get(&place.name)
+            .copied()
+            .or(listing.is_complete.then_some(None))
+    }
+
+    fn set_entry(&mut self, place: &Place, id: Option<NodeId>) {
+        let Ok(listing) = self.listing_mut(place.dir) else {
+            return;
+        };
+        let former = match id.is_none() && listing.is_complete {
+            true => listing.entries.remove(&place.name),
+            false => listing.entries.insert(place.name.clone(), id),
+        };
+        if let Some((former, known)) = former
+            .flatten()
+            .and_then(|id| Some((id, self.nodes.get_mut(&id)?)))
+        {
+            known.names.retain(|name| name != place);
+            if known.names.is_empty() && Some(former) != id {
+                known.former = Some(place.clone());
+                self.orphans.insert(former);
+            }
+        }
+        if let Some(known) = id.and_then(|id| self.nodes.get_mut(&id)) {
+            known.names.reserve_exact(1);
+            known.names.push(place.clone());
+        }
+    }
+
+    /// Records a file under the `id` that the replica has given it, or under a new one.
+    fn add(&mut self, id: Option<NodeId>, status: &Status) -> NodeId {
+        let id = id.unwrap_or_else(|| {
+            self.next_node += 1;
+            NodeId(self.next_node - 1)
+        });
+        let known = Known {
+            identity: status.identity,
+            stamp: status.stamp,
+            epoch: 0,
+            written: 0,
+            names: Vec::new(),
+            former: None,
+            is_unfinished: false,
+            listing: (status.identity.kind == Kind::Directory).then(Box::default),
+        };
+        self.nodes.insert(id, known);
+        self.by_identity.insert(status.identity, id);
+        if status.has_aliases() {
+            self.watches.audited.insert(id);
+        }
+        id
+    }
+
+    /// Drops the record of a file that has no name.
+    fn release(&mut self, id: NodeId) {
+        if id != NodeId::ROOT && self.known(id).is_ok_and(|known| known.names.is_empty()) {
+            self.unwatch(id);
+            let identity = self.nodes.remove(&id).map(|known| known.identity);
+            if let Some(identity) =
+                identity.filter(|identity| self.by_identity.get(identity) == Some(&id))
+            {
+                self.by_identity.remove(&identity);
+            }
+            self.watches.audited.remove(&id);
+            self.readers.close(id);
+        }
+    }
+
+    /// Opens a directory with `O_PATH`. `ESTALE`: it is not where it was, and the replica is told what is there.
+    fn open_directory(&mut self, id: NodeId) -> Result<Arc<OwnedFd>> {
+        if id == NodeId::ROOT {
+            return Ok(Arc::clone(&self.root));
+        } else if let Some(open) = self.open_directories.get(&id) {
+            return Ok(Arc::clone(open));
+        }
+        // From the nearest directory that is open, one at a time: so no path is too long, and each one is checked.
+        let mut below = vec![(id, self.place(id)?)];
+        let mut fd = loop {
+            let above = below[below.len() - 1].1.dir;
+            match self.open_directories.get(&above) {
+                _ if above == NodeId::ROOT => break Arc::clone(&self.root),
+                Some(open) => break Arc::clone(open),
+                None if below.len() >= DEPTH_MAX => return Err(Errno::LOOP),
+                None => below.push((above, self.place(above)?)),
+            }
+        };
+        if self.open_directories.len() >= OPEN_MAX {
+            self.open_directories.clear();
+        }
+        for (id, place) in below.into_iter().rev() {
+            let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+            let opened = rustix::fs::openat2(
+                &fd,
+                place.name.as_bytes(),
+                flags,
+                Mode::empty(),
+                ResolveFlags::NO_SYMLINKS,
+            );
+            let identity = self.known(id)?.identity;
+            match opened {
+                Ok(opened)
+                    if Status::of(&opened)?.identity == identity && !is_of_container(&place) =>
+                {
+                    fd = Arc::new(opened)
+                }
+                Ok(_) | Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => {
+                    return self.observe(&place).and(Err(Errno::STALE));
+                }
+                Err(errno) => return Err(errno),
+            }
+            self.open_directories.insert(id, Arc::clone(&fd));
+        }
+        Ok(fd)
+    }
+
+    fn status_at(&mut self, place: &Place) -> Result<Option<Status>> {
+        match Status::at(self.open_directory(place.dir)?.as_fd(), &place.name) {
+            Err(Errno::NOENT) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    /// Returns the file that has a name now, and tells the replica if that is news.
+    fn observe(&mut self, place: &Place) -> Result<Option<NodeId>> {
+        // An invalidation would detach the container's own mount.
+        if let Some(id) = self
+            .entry(place)
+            .flatten()
+            .filter(|_| is_of_container(place))
+        {
+            return Ok(Some(id));
+        }
+        let status = self.status_at(place)?;
+        let former = self.entry(place);
+        let id = self.take_in(place, status.as_ref());
+        if former != Some(id) {
+            let found = id
+                .zip(status)
+                .map(|(id, status)| self.describe(id, &status))
+                .transpose()?;
+            self.tell(place.dir, vec![(place.name.clone(), found)], false);
+        }
+        Ok(id)
+    }
+
+    /// As [`observe`](Self::observe), and tells the replica in any case.
+    fn announce(&mut self, place: &Place) -> Result<()> {
+        let entry = self.examine(place)?;
+        self.tell(place.dir, vec![(place.name.clone(), entry)], false);
+        Ok(())
+    }
+
+    /// Returns a name's file for a listing.
+    fn examine(&mut self, place: &Place) -> Result<Option<Found>> {
+        let status = self.status_at(place)?;
+        let id = self.take_in(place, status.as_ref());
+        id.zip(status)
+            .map(|(id, status)| self.describe(id, &status))
+            .transpose()
+    }
+
+    fn tell(&mut self, dir: NodeId, entries: Vec<(Name, Option<Found>)>, is_complete: bool) {
+        self.updates.push(Update::Entries {
+            dir,
+            entries,
+            is_complete,
+        });
+    }
+
+    /// Records what a name has been found to be.
+    fn take_in(&mut self, place: &Place, status: Option<&Status>) -> Option<NodeId> {
+        let id = status.map(|status| match self.by_identity.get(&status.identity) {
+            Some(id) => *id,
+            None => self.add(None, status),
+        });
+        if self.entry(place) != Some(id) {
+            self.set_entry(place, id);
+        }
+        if let Some((id, status)) = id.zip(status) {
+            self.compare(id, status);
+        }
+        id
+    }
+
+    /// Tells the replica if home has changed a file.
+    fn compare(&mut self, id: NodeId, status: &Status) {
+        let Some(known) = self
+            .nodes
+            .get_mut(&id)
+            .filter(|known| known.stamp != status.stamp)
+        else {
+            return;
+        };
+        let former = std::mem::replace(&mut known.stamp, status.stamp);
+        if self.applying.is_changing(id) {
+            return;
+        }
+        known.epoch = known.epoch.wrapping_add(1);
+        if (former.size, former.mtime) != (status.stamp.size, status.stamp.mtime) {
+            (known.written, known.is_unfinished) = (known.epoch, false);
+        }
+        // It fails if the file is gone, which is found next.
+        if let Ok(found) = self.describe(id, status) {
+            self.updates.push(Update::Changed(found));
+        }
+    }
+
+    /// Returns the present status of a file, and tells the replica if that is news. `ESTALE`: the file has lost its names.
+    fn restat(&mut self, id: NodeId) -> Result<Status> {
+        if id == NodeId::ROOT {
+            let status = Status::of(&*self.root)?;
+            self.compare(id, &status);
+            return Ok(status);
+        }
+        loop {
+            let place = self.place(id)?;
+            let identity = self.known(id)?.identity;
+            if let Some(status) = self
+                .status_at(&place)?
+                .filter(|status| status.identity == identity)
+            {
+                self.compare(id, &status);
+                return Ok(status);
+            } else if self.observe(&place)? == Some(id) {
+                return Err(Errno::STALE);
+            }
+        }
+    }
+}
+
+fn is_of_container(place: &Place) -> bool {
+    place.dir == NodeId::ROOT
+        && OWN_DIRECTORIES
+            .iter()
+            .any(|name| name.as_bytes() == place.name.as_bytes())
+}
+
+/// Returns a path that leads to an open file, for calls that take no descriptor.
+fn by_proc(fd: &impl std::os::fd::AsRawFd) -> PathBuf {
+    format!("/proc/self/fd/{}", fd.as_raw_fd()).into()
+}

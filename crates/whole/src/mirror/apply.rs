@@ -1,0 +1,552 @@
+//! Applying a replica's log. Each change first checks that home's files are as the job has seen them.
+
+use std::fs::File;
+use std::io::{Seek, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::FileExt;
+
+use foldhash::{HashMap, HashSet};
+use replica::{Change, Kind, NodeId, Place, Seen, Seq, Time, Update};
+use rustix::fs::{
+    AtFlags, FallocateFlags, FileType, Mode, OFlags, RenameFlags, Timespec, Timestamps, XattrFlags,
+};
+use rustix::io::{Errno, Result};
+
+use super::content::errno;
+use super::status::Status;
+use super::{Mirror, by_proc, is_of_container};
+
+/// The mtime of a file that is being written: older than any of its sources. Some tools take 0 for a missing file.
+const DATED_BACK: Time = Time {
+    seconds: 1,
+    nanos: 0,
+};
+/// Most files that one batch holds open.
+const WRITERS_MAX: usize = 64;
+
+/// The state of the batch that is being applied.
+#[derive(Default)]
+pub(super) struct Applying {
+    /// Files that it has changed. Their new stamps are no changes of home.
+    changing: HashSet<NodeId>,
+    writers: HashMap<NodeId, File>,
+}
+
+impl Applying {
+    pub(super) fn is_changing(&self, id: NodeId) -> bool {
+        self.changing.contains(&id)
+    }
+}
+
+fn timestamps(atime: Option<Time>, mtime: Option<Time>) -> Timestamps {
+    let spec = |time: Option<Time>, absent| {
+        time.map_or(
+            Timespec {
+                tv_sec: 0,
+                tv_nsec: absent,
+            },
+            |time| Timespec {
+                tv_sec: time.seconds,
+                tv_nsec: time.nanos.into(),
+            },
+        )
+    };
+    Timestamps {
+        last_access: spec(atime, rustix::fs::UTIME_OMIT),
+        last_modification: spec(mtime, rustix::fs::UTIME_NOW),
+    }
+}
+
+impl Mirror {
+    /// Applies changes, after which home has the log up to `reached`. Those that fail become [problems](Self::take_problems).
+    pub(crate) fn apply(&mut self, changes: Vec<Change>, reached: Seq) {
+        self.catch_up();
+        let mut refreshes = Vec::new();
+        for change in changes {
+            match change {
+                Change::RefreshName(_) | Change::RefreshFile(_) => refreshes.push(change),
+                _ if self.follows_failure(&change) => {}
+                _ => {
+                    if let Err(errno) = self.make(&change) {
+                        self.fail(&change, errno);
+                    }
+                }
+            }
+        }
+        self.applied = self.applied.max(reached);
+        self.updates.push(Update::Applied(self.applied));
+        self.settle();
+        for refresh in refreshes {
+            // ESTALE: the replica has been told that the file or its directory is gone.
+            let _ = self.make(&refresh);
+        }
+    }
+
+    /// Takes the stamps of the files that the batch has changed.
+    fn settle(&mut self) {
+        self.close_writers();
+        for id in Vec::from_iter(self.applying.changing.iter().copied()) {
+            if let Ok(status) = self.restat(id)
+                && self.known(id).is_ok_and(|known| !known.is_unfinished)
+                && let Ok(found) = self.describe(id, &status)
+            {
+                self.updates.push(Update::Settled(id, found.attr));
+            }
+        }
+        self.applying.changing.clear();
+    }
+
+    fn close_writers(&mut self) {
+        for (id, file) in self.applying.writers.drain() {
+            if self.nodes.get(&id).is_some_and(|known| known.is_unfinished) {
+                // EPERM: it is another user's.
+                let _ = rustix::fs::futimens(&file, &timestamps(None, Some(DATED_BACK)));
+            }
+        }
+    }
+
+    /// Returns the files that the job has begun to write, and not finished.
+    pub(crate) fn unfinished(&self) -> Vec<std::path::PathBuf> {
+        let unfinished = self
+            .nodes
+            .iter()
+            .filter(|(_, known)| known.is_unfinished && !known.names.is_empty());
+        unfinished.map(|(id, _)| self.path(*id)).collect()
+    }
+
+    /// Looks for home's changes of a file, before the batch changes it.
+    pub(super) fn begin_change(&mut self, id: NodeId) -> Result<()> {
+        if !self.applying.is_changing(id) {
+            self.restat(id)?;
+            self.applying.changing.insert(id);
+            self.watches.audited.insert(id);
+        }
+        Ok(())
+    }
+
+    /// The same for a name and its directory. Returns the file that has the name.
+    fn begin_change_at(&mut self, place: &Place) -> Result<Option<NodeId>> {
+        if is_of_container(place) {
+            return Err(Errno::BUSY);
+        }
+        self.begin_change(place.dir)?;
+        self.observe(place)
+    }
+
+    /// Whether home has written a file since the job has seen it.
+    pub(super) fn is_outdated(&self, file: Seen) -> bool {
+        self.known(file.node)
+            .is_ok_and(|known| known.written > file.epoch)
+    }
+
+    fn make(&mut self, change: &Change) -> Result<()> {
+        match change {
+            Change::Create {
+                place,
+                node,
+                kind,
+                mode,
+                target,
+            } => self.create(place, *node, (*kind, *mode), target),
+            Change::Link { place, node } => self.link(place, *node),
+            Change::Remove { place, file } => self.remove(place, *file),
+            Change::Rename {
+                from,
+                to,
+                node,
+                replaced,
+                is_exchange,
+            } => self.rename((from, to), *node, *replaced, *is_exchange),
+            // The job gets an error if it reads the file.
+            Change::Keep(id) => self.keep(*id).or(Ok(())),
+            Change::Release(id) => {
+                self.release(*id);
+                Ok(())
+            }
+            Change::Truncate { file, size } => {
+                self.writer(*file, false)?.set_len(*size).map_err(errno)
+            }
+            Change::Write {
+                file,
+                offset,
+                is_append: false,
+                data,
+            } => self
+                .writer(*file, false)?
+                .write_all_at(data, *offset)
+                .map_err(errno),
+            Change::Write {
+                file, offset, data, ..
+            } => self.append(*file, *offset, data),
+            Change::Punch { file, range } => {
+                self.punch(*file, range.start, range.end.saturating_sub(range.start))
+            }
+            Change::Mode { node, mode } => rustix::fs::chmod(
+                by_proc(&self.open_path(*node)?),
+                Mode::from_raw_mode((*mode).into()),
+            ),
+            Change::Xattr { node, name, value } => {
+                self.change_xattr(*node, name, value.as_ref().map(|value| &value[..]))
+            }
+            Change::Times { file, atime, mtime } => self.set_times(*file, *atime, *mtime),
+            Change::Sync(id) => self.sync(*id),
+            Change::RefreshName(place) => self.announce(place),
+            Change::RefreshFile(id) => {
+                let status = self.restat(*id)?;
+                let found = self.describe(*id, &status)?;
+                self.updates.push(Update::Changed(found));
+                Ok(())
+            }
+        }
+    }
+
+    pub(super) fn create(
+        &mut self,
+        place: &Place,
+        id: NodeId,
+        (kind, mode): (Kind, u16),
+        target: &[u8],
+    ) -> Result<()> {
+        if id < NodeId::FIRST_OF_HOST || self.nodes.contains_key(&id) {
+            return Err(Errno::INVAL);
+        }
+        let place = match self.begin_change_at(place)? {
+            Some(other) if kind == Kind::Directory && self.listing(other).is_ok() => {
+                return self.merge_directories(place, id);
+            }
+            Some(_) => self.divert_name(place, id)?,
+            None => place.clone(),
+        };
+        let (dir, name, mode) = (
+            self.open_directory(place.dir)?,
+            place.name.as_bytes(),
+            Mode::from_raw_mode(mode.into()),
+        );
+        match kind {
+            Kind::File => {
+                let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+                self.add_writer(id, rustix::fs::openat(&dir, name, flags, mode)?.into());
+            }
+            Kind::Directory => rustix::fs::mkdirat(&dir, name, mode)?,
+            Kind::Symlink => rustix::fs::symlinkat(target, &dir, name)?,
+            Kind::Fifo => rustix::fs::mknodat(&dir, name, FileType::Fifo, mode, 0)?,
+            Kind::Socket => rustix::fs::mknodat(&dir, name, FileType::Socket, mode, 0)?,
+            Kind::CharDevice | Kind::BlockDevice => return Err(Errno::PERM),
+        }
+        self.add(Some(id), &Status::at(dir.as_fd(), &place.name)?);
+        self.set_entry(&place, Some(id));
+        self.applying.changing.insert(id);
+        self.watches.audited.insert(id);
+        self.known_mut(id)?.is_unfinished = kind == Kind::File;
+        if kind == Kind::Directory {
+            self.watch(id)?;
+            self.listing_mut(id)?.is_complete = true;
+        }
+        Ok(())
+    }
+
+    fn link(&mut self, place: &Place, id: NodeId) -> Result<()> {
+        self.begin_change(id)?;
+        let place = match self.begin_change_at(place)? {
+            Some(other) if other == id => return Ok(()),
+            Some(_) => self.divert_name(place, id)?,
+            None => place.clone(),
+        };
+        let from = self.place(id)?;
+        let (from_dir, dir) = (
+            self.open_directory(from.dir)?,
+            self.open_directory(place.dir)?,
+        );
+        rustix::fs::linkat(
+            from_dir,
+            from.name.as_bytes(),
+            dir,
+            place.name.as_bytes(),
+            AtFlags::empty(),
+        )?;
+        self.set_entry(&place, Some(id));
+        Ok(())
+    }
+
+    fn remove(&mut self, place: &Place, file: Seen) -> Result<()> {
+        let place = &self.conflicts.follow(place, file.node);
+        match self.begin_change_at(place) {
+            // Home has removed it, too.
+            Ok(None) | Err(Errno::STALE) => return Ok(()),
+            Ok(Some(id)) if id == file.node => {}
+            Ok(Some(_)) => return self.keep_homes(place),
+            Err(errno) => return Err(errno),
+        }
+        let is_directory = self.listing(file.node).is_ok();
+        if !is_directory && self.is_outdated(file) {
+            return self.keep_homes(place);
+        }
+        self.begin_change(file.node)?;
+        let flags = if is_directory {
+            AtFlags::REMOVEDIR
+        } else {
+            AtFlags::empty()
+        };
+        let nlink = self.restat(file.node)?.nlink;
+        match rustix::fs::unlinkat(
+            self.open_directory(place.dir)?,
+            place.name.as_bytes(),
+            flags,
+        ) {
+            Err(Errno::NOTEMPTY) => return self.keep_homes(place),
+            removed => removed?,
+        }
+        self.set_entry(place, None);
+        self.forget_removed(file.node, is_directory || nlink == 1);
+        Ok(())
+    }
+
+    /// Drops the record of a file whose last link the job has removed. The replica knows that it is gone.
+    fn forget_removed(&mut self, id: NodeId, was_last: bool) {
+        if !was_last {
+            return;
+        }
+        self.applying.writers.remove(&id);
+        self.orphans.remove(&id);
+        self.open_directories.remove(&id);
+        match self.readers.is_kept(id) {
+            true => self
+                .nodes
+                .get(&id)
+                .map(|known| self.by_identity.remove(&known.identity))
+                .map_or((), drop),
+            false => self.release(id),
+        }
+    }
+
+    fn rename(
+        &mut self,
+        (from, to): (&Place, &Place),
+        id: NodeId,
+        replaced: Option<Seen>,
+        is_exchange: bool,
+    ) -> Result<()> {
+        let from = &self.conflicts.follow(from, id);
+        if self.begin_change_at(from)? != Some(id) {
+            return Err(Errno::NOENT);
+        }
+        self.begin_change(id)?;
+        let mut to = replaced.map_or(to.clone(), |replaced| {
+            self.conflicts.follow(to, replaced.node)
+        });
+        let mut other = self.begin_change_at(&to)?;
+        let is_expected = |other| {
+            replaced.is_some_and(|seen| {
+                seen.node == other
+                    && (is_exchange || self.listing(other).is_ok() || !self.is_outdated(seen))
+            })
+        };
+        if other.is_some_and(|other| !is_expected(other)) {
+            (to, other) = (self.divert_name(&to, id)?, None);
+        }
+        let was_last = match other {
+            Some(other) => {
+                self.begin_change(other)
+                    .and_then(|()| self.restat(other))?
+                    .nlink
+                    == 1
+                    || self.listing(other).is_ok()
+            }
+            None => false,
+        };
+        let (from_dir, to_dir) = (self.open_directory(from.dir)?, self.open_directory(to.dir)?);
+        let flags = match other {
+            None if is_exchange => return Err(Errno::NOENT),
+            None => RenameFlags::NOREPLACE,
+            Some(_) if is_exchange => RenameFlags::EXCHANGE,
+            Some(_) => RenameFlags::empty(),
+        };
+        let rename = |flags| {
+            rustix::fs::renameat_with(
+                &from_dir,
+                from.name.as_bytes(),
+                &to_dir,
+                to.name.as_bytes(),
+                flags,
+            )
+        };
+        match rename(flags) {
+            // NFS takes no flags.
+            Err(Errno::INVAL) if flags == RenameFlags::NOREPLACE => rename(RenameFlags::empty())?,
+            renamed => renamed?,
+        }
+        self.set_entry(&to, Some(id));
+        self.set_entry(from, other.filter(|_| is_exchange));
+        other
+            .filter(|_| !is_exchange)
+            .inspect(|other| self.forget_removed(*other, was_last));
+        Ok(())
+    }
+
+    pub(super) fn add_writer(&mut self, id: NodeId, file: File) {
+        if self.applying.writers.len() >= WRITERS_MAX {
+            self.close_writers();
+        }
+        self.applying.writers.insert(id, file);
+    }
+
+    /// Opens a file with `O_PATH`, to change its attributes. `ELOOP`: it is a symbolic link, whose target that would change.
+    fn open_path(&mut self, id: NodeId) -> Result<std::os::fd::OwnedFd> {
+        self.begin_change(id)?;
+        match self.known(id)?.identity.kind {
+            Kind::Symlink => Err(Errno::LOOP),
+            _ if id == NodeId::ROOT => self.root.try_clone().map_err(errno),
+            _ => {
+                let place = self.place(id)?;
+                let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+                let fd = rustix::fs::openat(
+                    self.open_directory(place.dir)?,
+                    place.name.as_bytes(),
+                    flags,
+                    Mode::empty(),
+                )?;
+                (Status::of(&fd)?.identity == self.known(id)?.identity)
+                    .then_some(fd)
+                    .ok_or(Errno::STALE)
+            }
+        }
+    }
+
+    /// Repeats what `act` could not do for lack of the owner's permission. The job has had it when it opened the file.
+    fn as_owner<T>(
+        &mut self,
+        id: NodeId,
+        mut act: impl FnMut(&mut Mirror) -> Result<T>,
+    ) -> Result<T> {
+        match act(self) {
+            Err(Errno::ACCESS) => {}
+            done => return done,
+        }
+        let fd = self.open_path(id)?;
+        let mode = Mode::from_raw_mode(Status::of(&fd)?.mode.into());
+        rustix::fs::chmod(by_proc(&fd), mode | Mode::WUSR).or(Err(Errno::ACCESS))?;
+        let done = act(self);
+        rustix::fs::chmod(by_proc(&fd), mode).and(done)
+    }
+
+    fn writer(&mut self, file: Seen, is_append: bool) -> Result<&File> {
+        let id = file.node;
+        match self.begin_change(id) {
+            Err(Errno::STALE) => self.divert_content(file)?,
+            Ok(()) if !is_append && self.is_outdated(file) => self.divert_content(file)?,
+            begun => begun?,
+        }
+        if !self.applying.writers.contains_key(&id) {
+            let opened = self.as_owner(id, |mirror| mirror.open_file(id, OFlags::WRONLY))?;
+            self.add_writer(id, opened);
+        }
+        self.known_mut(id)?.is_unfinished = true;
+        self.applying.writers.get(&id).ok_or(Errno::BADF)
+    }
+
+    fn append(&mut self, file: Seen, offset: u64, data: &[u8]) -> Result<()> {
+        let mut writer = self.writer(file, true)?;
+        rustix::fs::fcntl_setfl(writer, OFlags::APPEND)?;
+        let written = writer
+            .write_all(data)
+            .and_then(|()| writer.stream_position());
+        rustix::fs::fcntl_setfl(writer, OFlags::empty())?;
+        if written.map_err(errno)? != offset.saturating_add(data.len() as u64) {
+            // Home has appended, too. The replica's copy has the data in another place.
+            let known = self.known_mut(file.node)?;
+            known.epoch = known.epoch.wrapping_add(1);
+            known.written = known.epoch;
+            self.make(&Change::RefreshFile(file.node))?;
+        }
+        Ok(())
+    }
+
+    fn punch(&mut self, file: Seen, offset: u64, bytes: u64) -> Result<()> {
+        let writer = self.writer(file, false)?;
+        match rustix::fs::fallocate(
+            writer,
+            FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
+            offset,
+            bytes,
+        ) {
+            Err(Errno::OPNOTSUPP) => {
+                let end = offset
+                    .saturating_add(bytes)
+                    .min(Status::of(writer)?.stamp.size);
+                let zeros = [0; 16 << 10];
+                let mut starts = (offset..end).step_by(zeros.len());
+                starts
+                    .try_for_each(|at| {
+                        writer.write_all_at(&zeros[..zeros.len().min((end - at) as usize)], at)
+                    })
+                    .map_err(errno)
+            }
+            punched => punched,
+        }
+    }
+
+    fn change_xattr(&mut self, id: NodeId, name: &[u8], value: Option<&[u8]>) -> Result<()> {
+        if !name.starts_with(b"user.") {
+            return Err(Errno::OPNOTSUPP);
+        }
+        let fd = self.open_path(id)?;
+        self.as_owner(id, |_| match value {
+            Some(value) => rustix::fs::setxattr(by_proc(&fd), name, value, XattrFlags::empty()),
+            None => rustix::fs::removexattr(by_proc(&fd), name)
+                .or_else(|errno| (errno == Errno::NODATA).then_some(()).ok_or(errno)),
+        })
+    }
+
+    fn set_times(&mut self, file: Seen, atime: Option<Time>, mtime: Time) -> Result<()> {
+        let id = file.node;
+        match self.begin_change(id) {
+            Err(Errno::STALE) => return Ok(()),
+            begun => begun?,
+        }
+        let (is_outdated, known) = (self.is_outdated(file), self.known_mut(id)?);
+        let was_unfinished = std::mem::take(&mut known.is_unfinished);
+        if is_outdated && !was_unfinished || id == NodeId::ROOT {
+            return Ok(());
+        }
+        // The job's time could hide that home has changed the file later.
+        let times = timestamps(atime, Some(mtime).filter(|_| !is_outdated));
+        let place = self.place(id)?;
+        let dir = self.open_directory(place.dir)?;
+        let set = |times| {
+            rustix::fs::utimensat(
+                &dir,
+                place.name.as_bytes(),
+                times,
+                AtFlags::SYMLINK_NOFOLLOW,
+            )
+        };
+        match set(&times) {
+            // Whoever may write another user's file can only set both of its times to the present.
+            Err(Errno::PERM) if was_unfinished || self.listing(id).is_ok() => Ok(()),
+            Err(Errno::PERM) => set(&Timestamps {
+                last_access: timestamps(None, None).last_modification,
+                ..timestamps(None, None)
+            }),
+            set => set,
+        }
+    }
+
+    fn sync(&mut self, id: NodeId) -> Result<()> {
+        let opened = match self.applying.writers.get(&id) {
+            Some(writer) => return writer.sync_all().map_err(errno),
+            None if self.listing(id).is_ok() => self
+                .open_directory(id)
+                .and_then(|dir| {
+                    rustix::fs::openat(dir, c".", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())
+                })
+                .map(File::from),
+            None => self
+                .open_file(id, OFlags::RDONLY)
+                .or_else(|_| self.open_file(id, OFlags::WRONLY)),
+        };
+        match opened {
+            Err(Errno::STALE) => Ok(()),
+            opened => opened?.sync_all().map_err(errno),
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! Changes that home cannot make as the job has made them. Home's files stay, and the user is told.
+
+use std::fs::File;
+use std::os::fd::AsFd;
+
+use foldhash::{HashMap, HashSet};
+use replica::{Change, Name, NodeId, Place, Seen, Update};
+use rustix::fs::{Mode, OFlags};
+use rustix::io::{Errno, Result};
+
+use super::Mirror;
+use super::content::errno;
+use super::status::Status;
+
+/// Most problems that wait for the user. Further ones are counted.
+const PROBLEMS_MAX: usize = 20;
+/// Most names that are tried for a conflicting file, and the bytes of its own name that they keep.
+const NAMES_MAX: u32 = 1000;
+const STEM_BYTES_MAX: usize = 160;
+
+#[derive(Default)]
+pub(super) struct Conflicts {
+    /// Where a file is that the job has at another place.
+    diverted: HashMap<(Place, NodeId), Place>,
+    /// Files and names that differ from the job's, because a change has failed. The job keeps its view until it ends.
+    failed: HashSet<NodeId>,
+    failed_places: HashSet<Place>,
+    problems: Vec<String>,
+    untold: usize,
+}
+
+impl Conflicts {
+    /// Returns where a file is that the job takes away from `place`.
+    pub(super) fn follow(&mut self, place: &Place, id: NodeId) -> Place {
+        let place = place.clone();
+        match self.diverted.is_empty() {
+            true => place,
+            false => self.diverted.remove(&(place.clone(), id)).unwrap_or(place),
+        }
+    }
+
+    fn report(&mut self, problem: String) {
+        match self.problems.len() < PROBLEMS_MAX {
+            true => self.problems.push(problem),
+            false => self.untold += 1,
+        }
+    }
+}
+
+/// Returns the file and the names that a change is about, and a verb for it.
+fn subject(change: &Change) -> Option<(NodeId, Vec<&Place>, &'static str)> {
+    Some(match change {
+        Change::Create { place, node, .. } => (*node, vec![place], "create"),
+        Change::Link { place, node } => (*node, vec![place], "link"),
+        Change::Remove { place, file } => (file.node, vec![place], "remove"),
+        Change::Rename { from, to, node, .. } => (*node, vec![from, to], "rename"),
+        Change::Truncate { file, .. } | Change::Write { file, .. } | Change::Punch { file, .. } => {
+            (file.node, Vec::new(), "write")
+        }
+        Change::Mode { node, .. } | Change::Xattr { node, .. } => {
+            (*node, Vec::new(), "change the attributes of")
+        }
+        Change::Times { file, .. } => (file.node, Vec::new(), "set the times of"),
+        Change::Sync(node) => (*node, Vec::new(), "sync"),
+        Change::Keep(_) | Change::Release(_) | Change::RefreshName(_) | Change::RefreshFile(_) => {
+            return None;
+        }
+    })
+}
+
+impl Mirror {
+    /// Returns a line for each conflict and failure since the last call.
+    pub(crate) fn take_problems(&mut self) -> Vec<String> {
+        let mut problems = std::mem::take(&mut self.conflicts.problems);
+        match std::mem::take(&mut self.conflicts.untold) {
+            0 => {}
+            more => problems.push(format!(
+                "{more} more of the job's changes were not made as it has made them"
+            )),
+        }
+        problems
+    }
+
+    /// Whether a change builds on one that has failed. It is left out: a damaged file must not replace a sound one, or look finished.
+    pub(super) fn follows_failure(&mut self, change: &Change) -> bool {
+        let failed = &mut self.conflicts.failed;
+        let Some((id, places, _)) = subject(change).filter(|_| !failed.is_empty()) else {
+            return false;
+        };
+        let is_removal = matches!(change, Change::Remove { .. }) && self.nodes.contains_key(&id);
+        let follows = failed.contains(&id) && !is_removal
+            || places
+                .iter()
+                .any(|place| failed.contains(&place.dir) && !self.nodes.contains_key(&place.dir));
+        if follows {
+            failed.insert(id);
+            self.conflicts
+                .failed_places
+                .extend(places.into_iter().cloned());
+        }
+        follows
+    }
+
+    pub(super) fn fail(&mut self, change: &Change, errno: Errno) {
+        let Some((id, places, verb)) = subject(change) else {
+            return;
+        };
+        let path = places
+            .first()
+            .map_or_else(|| self.path(id), |place| self.path_at(place));
+        let why = match errno {
+            Errno::STALE => "it or its directory has been removed or replaced at home",
+            _ => nix::errno::Errno::from_raw(errno.raw_os_error()).desc(),
+        };
+        self.conflicts.report(format!(
+            "cannot {verb} {} as the job has done: {why}",
+            path.display()
+        ));
+        if !matches!(
+            change,
+            Change::Mode { .. }
+                | Change::Xattr { .. }
+                | Change::Times { .. }
+                | Change::Sync(_)
+                | Change::Link { .. }
+        ) {
+            self.conflicts.failed.insert(id);
+        }
+        self.conflicts
+            .failed_places
+            .extend(places.into_iter().cloned());
+        if let Ok(place) = self.place(id) {
+            self.conflicts.failed_places.insert(place);
+        }
+    }
+
+    /// Replaces the job's view of failed changes with home's.
+    pub(super) fn withdraw_failures(&mut self) {
+        let failed = std::mem::take(&mut self.conflicts.failed);
+        let places = std::mem::take(&mut self.conflicts.failed_places);
+        let named = HashSet::from_iter(
+            places
+                .iter()
+                .filter_map(|place| self.entry(place).flatten()),
+        );
+        for id in failed.union(&named) {
+            match self
+                .nodes
+                .get_mut(id)
+                .filter(|known| !known.names.is_empty())
+            {
+                Some(known) => known.epoch = known.epoch.wrapping_add(1),
+                None => self.updates.push(Update::Gone(vec![*id])),
+            }
+        }
+        // ESTALE: the replica has been told that the directory is gone.
+        places.iter().for_each(|place| _ = self.announce(place));
+        self.conflicts.diverted.clear();
+    }
+
+    /// Refuses to remove what home has changed.
+    pub(super) fn keep_homes(&mut self, place: &Place) -> Result<()> {
+        let path = self.path_at(place);
+        self.conflicts.report(format!(
+            "{} is not removed as the job has done: it has been changed at home meanwhile",
+            path.display()
+        ));
+        self.conflicts.failed_places.insert(place.clone());
+        Ok(())
+    }
+
+    /// Returns a free name beside `place`, for the job's file `id`.
+    pub(super) fn divert_name(&mut self, place: &Place, id: NodeId) -> Result<Place> {
+        let stem = &place.name.as_bytes()[..place.name.as_bytes().len().min(STEM_BYTES_MAX)];
+        for number in 1..=NAMES_MAX {
+            let suffix = format!(".conflict-{:.64}-{number}", self.host);
+            let name = Name::new(&[stem, suffix.as_bytes()].concat()).ok_or(Errno::INVAL)?;
+            let beside = Place {
+                dir: place.dir,
+                name,
+            };
+            if self.observe(&beside)?.is_none() {
+                let (path, own) = (self.path_at(place), self.path_at(&beside));
+                self.conflicts.report(format!(
+                    "{} has been changed both at home and by the job: the job's version is {}",
+                    path.display(),
+                    own.display()
+                ));
+                self.conflicts
+                    .diverted
+                    .insert((place.clone(), id), beside.clone());
+                self.conflicts
+                    .failed_places
+                    .extend([place.clone(), beside.clone()]);
+                return Ok(beside);
+            }
+        }
+        Err(Errno::EXIST)
+    }
+
+    /// Lets the job's new directory `id` be the one that home has made under the same name.
+    pub(super) fn merge_directories(&mut self, place: &Place, id: NodeId) -> Result<()> {
+        let status = self.status_at(place)?.ok_or(Errno::NOENT)?;
+        self.add(Some(id), &status);
+        self.set_entry(place, Some(id));
+        // Home's changes of it are later than all that the job has seen.
+        let known = self.known_mut(id)?;
+        (known.epoch, known.written) = (1, 1);
+        self.list(id, usize::MAX).map(drop)
+    }
+
+    /// Gives the job's content of a file another name and inode, because home has written, replaced or removed the file. The new
+    /// file begins as a copy of home's, for the parts that the job has not written.
+    pub(super) fn divert_content(&mut self, file: Seen) -> Result<()> {
+        let id = file.node;
+        let known = self.known(id)?;
+        let (names, place) = (
+            known.names.clone(),
+            known
+                .names
+                .last()
+                .or(known.former.as_ref())
+                .cloned()
+                .ok_or(Errno::STALE)?,
+        );
+        let original = self
+            .observe(&place)?
+            .and_then(|home| self.open_file(home, OFlags::RDONLY).ok());
+        let mode = original
+            .as_ref()
+            .and_then(|original| Status::of(original).ok())
+            .map_or(0o600, |status| status.mode & 0o777);
+        self.begin_change(place.dir)?;
+        let beside = self.divert_name(&place, id)?;
+        let dir = self.open_directory(beside.dir)?;
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let mut copy = File::from(rustix::fs::openat(
+            &dir,
+            beside.name.as_bytes(),
+            flags,
+            Mode::from_raw_mode(mode.into()),
+        )?);
+        original
+            .map(|mut original| std::io::copy(&mut original, &mut copy))
+            .transpose()
+            .map_err(errno)?;
+        names.iter().for_each(|name| self.set_entry(name, None));
+        self.release(id);
+        self.add(Some(id), &Status::at(dir.as_fd(), &beside.name)?);
+        self.known_mut(id)?.epoch = file.epoch;
+        self.set_entry(&beside, Some(id));
+        self.begin_change(id)?;
+        self.add_writer(id, copy);
+        self.updates.push(Update::Diverted(id));
+        // Home's file gets a new id.
+        names.iter().try_for_each(|name| self.announce(name))
+    }
+}

@@ -1,0 +1,288 @@
+//! Listings: those that a replica asks for, and those that it is likely to ask for next.
+
+use std::collections::VecDeque;
+use std::mem::MaybeUninit;
+use std::path::{Component, Path};
+
+use replica::{Kind, Name, NodeId, Place, Request, Update};
+use rustix::fs::{Mode, OFlags, RawDir};
+use rustix::io::{Errno, Result};
+
+use super::{Mirror, is_of_container};
+
+/// Entries that home examines in about the time of a round trip over Wi-Fi. A lookup gets the whole listing if that is no longer than
+/// so many for each request that its directory has had.
+const ENTRIES_PER_MISS: usize = 2048;
+/// Entries of subdirectories that follow each answer.
+const ENTRIES_BELOW: usize = 512;
+/// Most bytes of one update, roughly, and what an entry counts as apart from its texts.
+const UPDATE_BYTES: usize = 256 << 10;
+const ENTRY_BYTES: usize = 128;
+/// Most symbolic links in one path, as in Linux.
+const LINKS_MAX: u32 = 40;
+
+/// A breadth-first walk that lists directories until its budget of entries is used up.
+struct Walk {
+    queue: VecDeque<NodeId>,
+    budget: usize,
+}
+
+/// The walks that are under way, the most promising last.
+#[derive(Default)]
+pub(super) struct Prefetch(Vec<Walk>);
+
+impl Mirror {
+    /// Answers a request, and plans what to send after the answer.
+    pub(crate) fn answer(&mut self, request: &Request) {
+        let dir = request.dir();
+        match self.try_answer(request) {
+            Ok(()) => self.plan_prefetch(dir),
+            Err(errno) => self
+                .updates
+                .push(Update::Unlisted(dir, errno.raw_os_error())),
+        }
+    }
+
+    fn try_answer(&mut self, request: &Request) -> Result<()> {
+        let listing = self.listing_mut(request.dir())?;
+        listing.misses = listing.misses.saturating_add(1);
+        let (is_complete, entries_max) = (
+            listing.is_complete,
+            ENTRIES_PER_MISS * (1 + listing.misses as usize),
+        );
+        match request {
+            // The listing has crossed the request.
+            Request::Lookup(place) if is_complete => self.announce(place),
+            Request::List(dir) if is_complete => {
+                self.tell(*dir, Vec::new(), true);
+                Ok(())
+            }
+            Request::Lookup(place) => match self.list(place.dir, entries_max) {
+                Ok(Some(_)) => Ok(()),
+                Ok(None) | Err(Errno::ACCESS) => {
+                    self.watch(place.dir).and_then(|()| self.announce(place))
+                }
+                Err(errno) => Err(errno),
+            },
+            Request::List(dir) => self.list(*dir, usize::MAX).map(drop),
+        }
+    }
+
+    /// Returns the names of a directory, unless it has more than `entries_max`.
+    pub(super) fn read_names(
+        &mut self,
+        dir: NodeId,
+        entries_max: usize,
+    ) -> Result<Option<Vec<Name>>> {
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let fd = rustix::fs::openat(self.open_directory(dir)?, c".", flags, Mode::empty())?;
+        let mut room = vec![MaybeUninit::uninit(); 32 << 10];
+        let (mut entries, mut names) = (RawDir::new(fd, &mut room), Vec::new());
+        while let Some(entry) = entries.next() {
+            names.extend(Name::new(entry?.file_name().to_bytes()));
+            if names.len() > entries_max {
+                return Ok(None);
+            }
+        }
+        Ok(Some(names))
+    }
+
+    /// Sends all entries of a directory and returns their number, unless it has more than `entries_max`.
+    pub(super) fn list(&mut self, dir: NodeId, entries_max: usize) -> Result<Option<usize>> {
+        // Before the names are read: otherwise a change in between would be missed.
+        self.watch(dir)?;
+        let Some(mut names) = self.read_names(dir, entries_max)? else {
+            return Ok(None);
+        };
+        let listing = self.listing(dir)?;
+        if !listing.entries.is_empty() {
+            let present = foldhash::HashSet::from_iter(names.iter().cloned());
+            let gone = listing
+                .entries
+                .iter()
+                .filter(|(name, id)| id.is_some() && !present.contains(*name));
+            names.extend(gone.map(|(name, _)| name.clone()));
+        }
+        let (count, mut entries, mut bytes) = (names.len(), Vec::new(), 0);
+        for name in names {
+            let place = Place { dir, name };
+            let found = match self.examine(&place) {
+                Ok(found) => found,
+                // Without the right to search the directory no entry can be examined.
+                Err(Errno::ACCESS)
+                    if entries.is_empty()
+                        && rustix::fs::statat(
+                            self.open_directory(dir)?,
+                            c".",
+                            rustix::fs::AtFlags::empty(),
+                        )
+                        .is_err() =>
+                {
+                    return Err(Errno::ACCESS);
+                }
+                // Such as another user's FUSE mount, or a link that has just been removed.
+                Err(_) => self.take_in(&place, None).and(None),
+            };
+            let texts = |found: &replica::Found| {
+                found.attr.target.len()
+                    + found
+                        .attr
+                        .xattrs
+                        .iter()
+                        .map(|(name, value)| name.len() + value.len())
+                        .sum::<usize>()
+            };
+            bytes += ENTRY_BYTES + place.name.as_bytes().len() + found.as_ref().map_or(0, texts);
+            entries.push((place.name, found));
+            if bytes >= UPDATE_BYTES {
+                self.tell(dir, std::mem::take(&mut entries), false);
+                bytes = 0;
+            }
+        }
+        let listing = self.listing_mut(dir)?;
+        listing.is_complete = true;
+        listing.entries.retain(|_, id| id.is_some());
+        self.tell(dir, entries, true);
+        Ok(Some(count))
+    }
+
+    /// Sends the listings along an absolute path, and of the directory that it leads to.
+    pub(crate) fn list_along(&mut self, path: &Path) {
+        let (mut dir, mut links) = (NodeId::ROOT, 0);
+        let mut rest = Vec::from_iter(
+            path.components()
+                .rev()
+                .map(|part| part.as_os_str().to_owned()),
+        );
+        loop {
+            if self.listing(dir).is_ok_and(|listing| !listing.is_complete) {
+                // The replica asks for what is missing, and learns the error then.
+                let _ = self.list(dir, 2 * ENTRIES_PER_MISS);
+            }
+            let Some(part) = rest.pop() else { return };
+            let name = match Path::new(&part).components().next() {
+                Some(Component::Normal(name)) => Name::new(name.as_encoded_bytes()),
+                Some(Component::CurDir) => continue,
+                Some(Component::ParentDir) => {
+                    dir = self.place(dir).map_or(NodeId::ROOT, |place| place.dir);
+                    continue;
+                }
+                _ => {
+                    dir = NodeId::ROOT;
+                    continue;
+                }
+            };
+            let Some(place) = name
+                .map(|name| Place { dir, name })
+                .filter(|place| !is_of_container(place))
+            else {
+                return;
+            };
+            let Some(id) = self
+                .entry(&place)
+                .or_else(|| self.observe(&place).ok())
+                .flatten()
+            else {
+                return;
+            };
+            match self.known(id).map(|known| known.identity.kind) {
+                Ok(Kind::Directory) => dir = id,
+                Ok(Kind::Symlink) if links < LINKS_MAX => {
+                    let Ok(target) = std::fs::read_link(self.path(id)) else {
+                        return;
+                    };
+                    rest.extend(
+                        target
+                            .components()
+                            .rev()
+                            .map(|part| part.as_os_str().to_owned()),
+                    );
+                    links += 1;
+                }
+                _ => return,
+            }
+        }
+    }
+
+    /// Returns the paths of the directories that jobs have used.
+    pub(crate) fn used_directories(&self) -> Vec<std::path::PathBuf> {
+        let is_listed = |id: &&NodeId| self.listing(**id).is_ok_and(|listing| listing.is_complete);
+        let mut paths = Vec::from_iter(
+            self.watches
+                .audited
+                .iter()
+                .filter(is_listed)
+                .map(|id| self.path(*id)),
+        );
+        paths.sort();
+        paths
+    }
+
+    /// A job that has needed a directory mostly needs some below it. One that has needed several of a directory's subdirectories
+    /// mostly needs more of them: each such miss buys as many entries as it has cost.
+    fn plan_prefetch(&mut self, dir: NodeId) {
+        self.prefetch
+            .0
+            .drain(..self.prefetch.0.len().saturating_sub(16));
+        if let Ok(place) = self.place(dir)
+            && let Ok(parent) = self.listing_mut(place.dir)
+        {
+            parent.misses_below += 1;
+            let budget = ENTRIES_PER_MISS * (parent.misses_below as usize - 1).min(4);
+            self.prefetch.0.push(Walk {
+                queue: [place.dir].into(),
+                budget,
+            });
+        }
+        self.prefetch.0.push(Walk {
+            queue: [dir].into(),
+            budget: ENTRIES_BELOW,
+        });
+    }
+
+    /// Sends one more listing that has not been asked for. Returns `false` if none is planned.
+    pub(crate) fn prefetch(&mut self) -> bool {
+        let Some(mut walk) = self.prefetch.0.pop() else {
+            return false;
+        };
+        while walk.budget > 0
+            && self.watches.has_room()
+            && let Some(dir) = walk.queue.pop_front()
+        {
+            let is_new = self.listing(dir).is_ok_and(|listing| !listing.is_complete);
+            if is_new {
+                let listed = self.list(dir, walk.budget).ok().flatten();
+                // Opening and watching a directory costs as much as some entries.
+                walk.budget = walk.budget.saturating_sub(listed.unwrap_or(0) + 8);
+            }
+            walk.queue.extend(self.subdirectories(dir));
+            if is_new {
+                self.prefetch.0.push(walk);
+                break;
+            }
+        }
+        true
+    }
+
+    /// Returns the subdirectories on the same mount. Another mount may be slow, or begin when it is entered.
+    fn subdirectories(&self, dir: NodeId) -> Vec<NodeId> {
+        let (Ok(known), Ok(listing)) = (self.known(dir), self.listing(dir)) else {
+            return Vec::new();
+        };
+        let is_wanted = |id: &NodeId| {
+            self.known(*id).is_ok_and(|child| {
+                child.listing.is_some() && child.identity.mount == known.identity.mount
+            })
+        };
+        let mut all = Vec::from_iter(
+            listing
+                .entries
+                .values()
+                .flatten()
+                .copied()
+                .filter(is_wanted),
+        );
+        all.sort_unstable();
+        all
+    }
+}

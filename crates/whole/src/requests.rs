@@ -1,0 +1,153 @@
+//! What mosexec and mosctl ask of a container's deputy. Its socket has an abstract name, so nothing is left of it.
+
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixStream};
+use std::time::Duration;
+
+use anyhow::Context;
+use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use serde::{Deserialize, Serialize};
+
+use crate::job::{Exit, Spec};
+use crate::local;
+use crate::wire::Progress;
+
+/// The beginning of the sockets' names.
+pub(crate) const NAME: &str = "homenode-whole-";
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
+/// The first two and their answers never change: mosctl asks the deputies of other releases, too.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// The answer is a [`Description`].
+    Describe,
+    /// The deputy closes the connection when the container has ended.
+    End,
+    /// The answer is empty, and another request follows.
+    Await,
+    /// Comes with the files of the job's [streams](Spec::streams). [`Reply`]s follow.
+    Run { spec: Box<Spec>, linger: Duration },
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Reply {
+    /// The first one. Without it the job has not begun, and may be given to another container.
+    Started(Started),
+    /// With the bytes that have gone to the host since the job's start.
+    Progress(Progress, u64),
+    Ended(Box<Outcome>),
+    /// The command could not be started.
+    Failed(String),
+    /// The job has ended with its host. A line for each thing that the user has to know.
+    Lost(Vec<String>),
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Started {
+    pub(crate) host: String,
+    pub(crate) cores: u32,
+    /// The container's earlier jobs.
+    pub(crate) earlier_jobs: u64,
+    /// Whether the host's processor has features that home's lacks.
+    pub(crate) exceeds_home: bool,
+    /// Changes of earlier jobs' daemons that home could not make.
+    pub(crate) problems: Vec<String>,
+}
+
+/// The end of a job. Figures include the container's other jobs of that time.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Outcome {
+    pub(crate) exit: Exit,
+    /// Changes and output that home could not take as they were.
+    pub(crate) problems: Vec<String>,
+    /// See [`Ending`](crate::wire::Ending).
+    pub(crate) waited: Duration,
+    pub(crate) misses: u64,
+    /// The time from the end of the command until its changes were at home.
+    pub(crate) draining: Duration,
+    pub(crate) sent_bytes: u64,
+    pub(crate) received_bytes: u64,
+    pub(crate) deputy_cpu: Duration,
+}
+
+/// The state of a container.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Description {
+    /// Name of its host.
+    pub host: String,
+    /// The jobs that run in it.
+    pub jobs: u32,
+    /// Seconds since its start.
+    pub age_s: u64,
+    /// Seconds until it ends unless a job comes. `None`: it has processes.
+    pub ends_in_s: Option<u64>,
+}
+
+/// One of this user's containers.
+#[derive(Debug)]
+pub struct Container {
+    name: String,
+    /// Pid of its deputy.
+    pub deputy: i32,
+    /// Its state.
+    pub description: Description,
+}
+
+pub(crate) fn address(name: &str) -> io::Result<SocketAddr> {
+    SocketAddr::from_abstract_name(format!("{NAME}{name}"))
+}
+
+/// Returns the pid at the other end of a socket. `PermissionDenied`: it is another user's.
+pub(crate) fn own_peer(socket: &UnixStream) -> io::Result<i32> {
+    let peer = getsockopt(socket, PeerCredentials)?;
+    (peer.uid() == sys::process::ids().uid)
+        .then_some(peer.pid())
+        .ok_or(ErrorKind::PermissionDenied.into())
+}
+
+/// Connects to this user's deputy with this name. Returns its pid, too.
+pub(crate) fn connect(name: &str) -> io::Result<(UnixStream, i32)> {
+    let socket = UnixStream::connect_addr(&address(name)?)?;
+    own_peer(&socket).map(|pid| (socket, pid))
+}
+
+/// Returns this user's containers that have started.
+///
+/// # Errors
+/// `/proc` cannot be read.
+pub fn containers() -> anyhow::Result<Vec<Container>> {
+    let sockets =
+        sys::proc_text::bytes("/proc/net/unix").context("look for containers in /proc/net/unix")?;
+    let sockets = String::from_utf8_lossy(&sockets);
+    let names = BTreeSet::from_iter(
+        sockets
+            .lines()
+            .filter_map(|line| line.rsplit_once(" @")?.1.strip_prefix(NAME)),
+    );
+    let describe = |name: &str| -> io::Result<Container> {
+        let (socket, deputy) = connect(name)?;
+        socket.set_read_timeout(Some(ANSWER_WITHIN))?;
+        local::send(&socket, &Request::Describe, &[])?;
+        Ok(Container {
+            name: name.to_owned(),
+            deputy,
+            description: local::receive(&socket)?.0,
+        })
+    };
+    Ok(names
+        .into_iter()
+        .filter_map(|name| describe(name).ok())
+        .collect())
+}
+
+impl Container {
+    /// Kills its processes. Returns when their changes are at home, and it has ended.
+    pub fn end(&self) {
+        // After an error it has ended by itself.
+        let _ = connect(&self.name).and_then(|(socket, _)| {
+            local::send(&socket, &Request::End, &[]).and_then(|()| local::receive::<()>(&socket))
+        });
+    }
+}

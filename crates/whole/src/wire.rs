@@ -1,0 +1,189 @@
+//! What home and a container say to each other. A frame holds any number of messages.
+//!
+//! There are two lanes. The log has one for itself, so that an upload does not hold up requests.
+
+use std::time::Duration;
+
+use protocol::LaneError;
+use replica::{Change, Found, NodeId, Request, Seq, Time, Update};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use crate::job::{Exit, Spec};
+
+/// Changes with any of these messages.
+pub(crate) const VERSION: u16 = 1;
+/// The numbers in the first frame of each lane.
+pub(crate) const CONTROL_LANE: u64 = 1;
+pub(crate) const LOG_LANE: u64 = 2;
+/// Most memory that one decoded message may claim.
+const DECODED_BYTES_MAX: usize = 32 << 20;
+
+/// Counts a container's jobs from 1.
+pub(crate) type JobId = u64;
+
+/// A job, and an index into its [streams](Spec::streams).
+pub(crate) type StreamId = (JobId, u16);
+
+/// One step of a stream.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Flow {
+    /// Bytes, which are passed on when home has applied the log up to `after`. Those that are only `peeked` are credited when the
+    /// job has read them.
+    Data {
+        after: Seq,
+        bytes: ByteBuf,
+        is_peeked: bool,
+    },
+    /// No more bytes follow. `is_shutdown`: the socket is still open.
+    End { after: Seq, is_shutdown: bool },
+    /// So many more bytes have been passed on.
+    Credit(u32),
+    /// Nobody reads any more.
+    Closed,
+}
+
+/// Home's first message.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Welcome {
+    pub(crate) root: Found,
+    /// Files on this device keep their inode numbers.
+    pub(crate) device: u64,
+    pub(crate) hostname: ByteBuf,
+    /// Tells this home's files from those of others in the host's cache.
+    pub(crate) identity: [u8; 32],
+    /// The ids of home's processes, ascending.
+    pub(crate) pids: Vec<i32>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum ToHost {
+    Welcome(Box<Welcome>),
+    Update(Update),
+    /// The updates before have answered this request.
+    Answered(Request),
+    /// One more [`Batch`] is applied, and the updates before have all that it has caused.
+    Acknowledged(Seq),
+    /// Answers [`ToHome::Fetch`], with the bytes or an errno.
+    Chunk {
+        node: NodeId,
+        index: u64,
+        data: Result<ByteBuf, i32>,
+    },
+    Start {
+        job: JobId,
+        spec: Box<Spec>,
+        now: Time,
+    },
+    Stream(StreamId, Flow),
+    /// Asks for [`ToHome::Processes`].
+    List,
+    /// Ends all processes, and the container when their changes are at home.
+    End,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum ToHome {
+    /// The container takes jobs.
+    Ready {
+        now: Time,
+        cores: u32,
+        processor: Vec<String>,
+    },
+    Request(Request),
+    Fetch {
+        node: NodeId,
+        index: u64,
+    },
+    /// See [`replica::Replica::take_used`].
+    Used(Vec<NodeId>),
+    Stream(StreamId, Flow),
+    /// The job's first process has ended, and all that it has written to its streams has been sent.
+    Ended(JobId, Result<Ending, String>),
+    /// No process is left of the first so many `jobs`, and their changes end with entry `after`.
+    Idle {
+        jobs: JobId,
+        after: Seq,
+    },
+    /// The container has ended, and home has applied all its changes.
+    Drained,
+    /// What jobs wait for, if that has changed.
+    Progress(Progress),
+    Processes(Vec<Process>),
+}
+
+/// The end of a job on the host.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Ending {
+    pub(crate) exit: Exit,
+    /// The last entry of its changes.
+    pub(crate) after: Seq,
+    pub(crate) now: Time,
+    /// The time during which some process has waited for home's files.
+    pub(crate) waited: Duration,
+    /// The calls that have had to wait for them.
+    pub(crate) misses: u64,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Progress {
+    /// Whether calls have mostly waited for home's files since the last message.
+    pub(crate) is_waiting: bool,
+    /// Bytes of content that home does not have yet.
+    pub(crate) unsent_bytes: u64,
+}
+
+/// A process in the container.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Process {
+    pub(crate) pid: i32,
+    pub(crate) parent: i32,
+    pub(crate) name: String,
+    pub(crate) command: String,
+    pub(crate) state: char,
+    /// In clock ticks since the start of the host's kernel.
+    pub(crate) began: u64,
+    pub(crate) age: Duration,
+    pub(crate) cpu: Duration,
+    pub(crate) memory_bytes: u64,
+    pub(crate) threads: u64,
+    pub(crate) nice: i32,
+}
+
+/// The message of the log's lane.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Batch {
+    pub(crate) changes: Vec<Change>,
+    pub(crate) reached: Seq,
+}
+
+fn config() -> impl bincode::config::Config {
+    bincode::config::standard().with_limit::<DECODED_BYTES_MAX>()
+}
+
+/// Appends a message to `out`.
+pub(crate) fn encode(message: &impl Serialize, out: &mut Vec<u8>) {
+    // It fails only for types that have no length, and there are none among the messages.
+    let _ = bincode::serde::encode_into_std_write(message, out, config());
+}
+
+/// Takes the first message from `bytes`.
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, LaneError> {
+    let (message, taken) = bincode::serde::decode_from_slice(bytes, config())
+        .or(Err(LaneError::Refused("a malformed message")))?;
+    *bytes = &bytes[taken..];
+    Ok(message)
+}
+
+/// Returns the messages of the next frame.
+pub(crate) fn receive<T: DeserializeOwned>(
+    receiver: &mut protocol::Receiver,
+) -> Result<Vec<T>, LaneError> {
+    let frame = receiver.recv()?;
+    if frame.kind != protocol::Kind::Whole {
+        return Err(LaneError::Refused("a frame of another kind"));
+    }
+    let mut rest = frame.payload;
+    std::iter::from_fn(|| (!rest.is_empty()).then(|| decode(&mut rest))).collect()
+}

@@ -1,0 +1,27 @@
+//! A runtime for whole jobs. The crate `whole` does the work; this program has the ways home and the right to make namespaces.
+
+use std::sync::Arc;
+
+use anyhow::Context;
+use protocol::messages::supervisor_setup::RuntimeSetup;
+
+use crate::home::Ways;
+use crate::nobody;
+
+/// Serves a container until home ends it.
+pub(crate) fn run(mut setup: RuntimeSetup, is_root: bool) -> anyhow::Result<()> {
+    // A private node serves root's own job.
+    let changed =
+        (is_root && setup.hosting.is_some()).then(|| nobody::change_user(&mut setup.storage));
+    let _partition = changed.transpose().context("change from root to nobody")?;
+    let ways = Arc::new(Ways::of(&setup)?);
+    whole::host::run(&setup, || ways.first_lane())
+}
+
+/// Makes a container as for another node, and ends it.
+pub(crate) fn check(is_root: bool) -> anyhow::Result<()> {
+    if is_root {
+        nobody::change_user(&mut Default::default()).context("change from root to nobody")?;
+    }
+    whole::host::check()
+}
