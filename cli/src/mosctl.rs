@@ -9,10 +9,12 @@
 //! | `drain.rs` | emptying this node |
 //! | `show.rs` | nodes, status and events as text |
 //! | `ssh_list.rs` | the ssh hosts that stand for a cluster |
+//! | `containers.rs` | the containers of whole jobs |
 //! | `dump.rs` | the flight recorders of a job |
 //! | `doctor.rs` | trying all that a cluster needs |
 
 mod args;
+mod containers;
 mod doctor;
 mod drain;
 mod dump;
@@ -78,6 +80,7 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
         Verb::Nodes { .. } => show::nodes(cli, &client(cli, &config)?.status()?),
         Verb::Cores => cores(cli, &config),
         Verb::Cache { clear } => show::cache(cli, &config, *clear, ssh.is_some()),
+        Verb::Containers { end, host } => containers::run(cli, *end, host.as_deref()),
         Verb::Events { follow, lines, why } => show::events(cli, &config, *follow, *lines, *why),
         Verb::Dump { pid, from, lines } => dump::run(cli, *pid, from.as_deref(), (*lines).into()),
         Verb::Doctor => doctor::run(cli, &config, ssh.as_ref()),

@@ -17,11 +17,3 @@ pub(crate) fn run(mut setup: RuntimeSetup, is_root: bool) -> anyhow::Result<()> 
     let ways = Arc::new(Ways::of(&setup)?);
     whole::host::run(&setup, || ways.first_lane())
 }
-
-/// Makes a container as for another node, and ends it.
-pub(crate) fn check(is_root: bool) -> anyhow::Result<()> {
-    if is_root {
-        nobody::change_user(&mut Default::default()).context("change from root to nobody")?;
-    }
-    whole::host::check()
-}

@@ -138,9 +138,6 @@ fn run() -> anyhow::Result<()> {
     match std::env::args_os().nth(1) {
         Some(role) if role == files::large::server::ROLE => return files::large::server::run(),
         Some(role) if role == node::supervisor_process::CHECK => return check(),
-        Some(role) if role == node::supervisor_process::CHECK_WHOLE => {
-            return container::check(is_root());
-        }
         _ => {}
     }
     let mut line = String::new();

@@ -42,6 +42,8 @@ pub enum Way {
     AmongMany,
     /// As [`Way::AmongMany`], and each host is killed soon after it has got guests.
     DyingOften,
+    /// Under `--whole`, in a container on this machine that ends with it.
+    Whole,
 }
 
 /// What the name of a way promises, and the harness asserts.
@@ -59,7 +61,8 @@ pub(crate) enum Claim {
 impl Way {
     pub(crate) fn claim(self) -> Claim {
         match self {
-            Way::Native | Way::AtHome => Claim::Nothing,
+            // Such a job never runs in another way.
+            Way::Native | Way::AtHome | Way::Whole => Claim::Nothing,
             Way::Elsewhere | Way::Unhurried | Way::Plain | Way::AmongThree | Way::AmongMany => {
                 Claim::Leaves
             }
@@ -79,6 +82,7 @@ impl Way {
         match self {
             Way::Native => None,
             Way::AtHome => Some(&["--home"]),
+            Way::Whole => Some(&["--whole", "--embedded=2", "--linger=0"]),
             Way::Elsewhere => Some(&["--embedded", "2", "--on", "2"]),
             Way::Stepped if is_post_copy_possible() => {
                 Some(&["--embedded=3", "--on=2", STEPS, "--later-min=1"])

@@ -41,6 +41,7 @@ macro_rules! guests {
         in_way!(elsewhere, Elsewhere: $($name)* $($bound)* $($seeing)* $($traced)*;);
         in_way!(stepped, Stepped: $($name)* $($bound)*;);
         in_way!(shuffled, Wandering: $($name)* $($bound)*; $($seeing)*);
+        in_way!(whole, Whole: $($name)* $($bound)* $($seeing)* $($traced)*;);
         in_way!(campaign_dying, Dying: $($name)*;);
         const LISTED: &[&str] = &[$(stringify!($name),)* $(stringify!($bound),)* $(stringify!($seeing),)* $(stringify!($traced),)*];
     };

@@ -79,5 +79,6 @@ mod unprivileged;
 mod upgrade;
 mod ushering;
 mod web;
+mod whole;
 mod write_back;
 mod wrong_set_ups;

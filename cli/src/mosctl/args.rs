@@ -73,6 +73,14 @@ pub(crate) enum Verb {
         #[arg(long)]
         clear: bool,
     },
+    /// Show your containers of mosexec --whole
+    Containers {
+        /// End them, with all their processes
+        #[arg(long)]
+        end: bool,
+        /// Only those on this host
+        host: Option<String>,
+    },
     /// Show recent events: joins, moves, errors
     Events {
         /// Keep printing new events

@@ -61,6 +61,13 @@ impl Findings {
         self.add(what, tried.map_err(|error| format!("{error:#}")));
     }
 
+    /// Adds the outcome of [`try_whole`] on `node`, unless that does not want such jobs.
+    fn add_whole(&mut self, node: &str, tried: Result<(), String>) {
+        if !tried.as_ref().is_err_and(|why| why.contains(lacks::WHOLE_JOBS)) {
+            self.add_optional(&format!("{node} can run a job under --whole"), tried);
+        }
+    }
+
     /// Adds the outcome of [`try_program`] on `node`.
     fn add_program(&mut self, what: impl Into<String>, node: &str, tried: anyhow::Result<Host>) {
         let lacks_pages = tried.as_ref().is_ok_and(|host| !host.shares_pages);
@@ -110,6 +117,7 @@ pub(crate) fn run(cli: &Cli, config: &Config, ssh: Option<&Held>) -> anyhow::Res
                 &node.name,
                 try_program(cli, config, &["--on", &node.name]),
             );
+            findings.add_whole(&node.name, try_whole(cli, config, &["--on", &node.name]));
         }
         return show(cli, &findings.0);
     }
@@ -157,6 +165,7 @@ fn others(
     for Link { node, .. } in links.iter().filter(is_open).take(TRIED_MAX) {
         let what = format!("a program runs on node {node}");
         findings.add_program(what, node, try_program(cli, config, &["--on", node]));
+        findings.add_whole(node, try_whole(cli, config, &["--on", node]));
     }
     Ok(())
 }
@@ -235,6 +244,9 @@ fn this_machine(cli: &Cli, config: &Config, status: Option<&Status>, findings: &
         "this machine",
         try_program(cli, config, &["--embedded", "2", "--on", "2"]),
     );
+    if config.guests.whole {
+        findings.add_whole("this machine", try_whole(cli, config, &["--embedded", "2"]));
+    }
     if std::process::id() == 1 {
         findings.add_optional("a command can migrate", Err(lacks::PROCESS_ONE.to_owned()));
     }
@@ -342,14 +354,7 @@ struct Host {
 
 /// Runs a program that does nothing with these options of mosexec.
 fn try_program(cli: &Cli, config: &Config, options: &[&str]) -> anyhow::Result<Host> {
-    let own = std::env::current_exe().context("find our own program")?;
-    let mut mosexec = Command::new(own.with_file_name("mosexec"));
-    mosexec.args(options).args(["--stats", "-", "--", "true"]);
-    mosexec.env_remove("HOMENODE_LOG").stdin(Stdio::null());
-    if cli.config.is_some() {
-        mosexec.env("HOMENODE_SOCKET", &config.socket);
-    }
-    let ended = mosexec.output().context("start mosexec")?;
+    let ended = mosexec(cli, config, options)?.args(["--stats", "-", "--", "true"]).output().context("start mosexec")?;
     let said = String::from_utf8_lossy(&ended.stderr);
     let (said, statistics) = said.split_at(said.find("{\"version").unwrap_or(said.len()));
     let said = said.trim().trim_start_matches("mosexec: ");
@@ -362,6 +367,26 @@ fn try_program(cli: &Cli, config: &Config, options: &[&str]) -> anyhow::Result<H
         shares_pages: statistics["without_shared_pages"].is_null(),
         patches_cpuid: !statistics["without_cpuid_faulting"].is_null(),
     })
+}
+
+/// Runs a program under `--whole`, in a container of its own: without a cache it joins none of the user's.
+fn try_whole(cli: &Cli, config: &Config, options: &[&str]) -> Result<(), String> {
+    let mut command = mosexec(cli, config, options).map_err(|error| format!("{error:#}"))?;
+    command.args(["--whole", "--linger=0", "--quiet", "true"]).env(node::cache::VARIABLE, "");
+    let ended = command.output().map_err(|error| format!("start mosexec: {error}"))?;
+    let said = String::from_utf8_lossy(&ended.stderr);
+    ended.status.success().then_some(()).ok_or_else(|| said.trim().trim_start_matches("mosexec: ").to_owned())
+}
+
+/// Returns a command of the mosexec beside this program.
+fn mosexec(cli: &Cli, config: &Config, options: &[&str]) -> anyhow::Result<Command> {
+    let own = std::env::current_exe().context("find our own program")?;
+    let mut mosexec = Command::new(own.with_file_name("mosexec"));
+    mosexec.args(options).env_remove("HOMENODE_LOG").stdin(Stdio::null());
+    if cli.config.is_some() {
+        mosexec.env("HOMENODE_SOCKET", &config.socket);
+    }
+    Ok(mosexec)
 }
 
 #[cfg(test)]

@@ -39,29 +39,15 @@ pub fn start(programs: &Path, told: &RuntimeSetup) -> anyhow::Result<(Child, Opt
 
 /// The argument with which a runtime only tries whether it can run guests.
 pub const CHECK: &str = "--check";
-/// The same for a container of whole jobs.
-pub const CHECK_WHOLE: &str = "--check-whole";
 
 /// Has the runtime among the `programs` try that. Only it can: a security policy may treat each program in its own way.
 ///
 /// # Errors
 /// Why it cannot, and what to do.
 pub fn check(programs: &Path) -> Result<(), String> {
-    try_role(programs, CHECK)
-}
-
-/// Has it try whether it can run whole jobs.
-///
-/// # Errors
-/// As [`check`].
-pub fn check_whole(programs: &Path) -> Result<(), String> {
-    try_role(programs, CHECK_WHOLE)
-}
-
-fn try_role(programs: &Path, argument: &str) -> Result<(), String> {
     let program = programs.join("homenode-runtime");
     let ended = Command::new(&program)
-        .arg(argument)
+        .arg(CHECK)
         .stdin(Stdio::null())
         .output();
     let ended = ended.map_err(|error| format!("start {}: {error}", program.display()))?;

@@ -130,13 +130,7 @@ fn submit(
     let files = Vec::from_iter([console.as_fd()].into_iter().chain(inheritance.streams()));
     for _ in 0..ATTEMPTS {
         let deputy = hosts::connect(options)?;
-        // A deputy that is starting answers when it is ready. Until then a signal ends this process, and later it waits for the job.
-        if local::send(&deputy, &Request::Await, &[])
-            .and_then(|()| local::receive::<()>(&deputy))
-            .is_err()
-        {
-            continue;
-        }
+        // From here on a signal may be meant for a handler of the job.
         let blocked = sys::signal_sets::block(signals::CAUGHT);
         if let Ok((Reply::Started(started), _)) =
             local::send(&deputy, &request, &files).and_then(|()| local::receive(&deputy))

@@ -30,8 +30,6 @@ use container::Container;
 use files::Files;
 use jobs::{Jobs, Order};
 
-pub use container::check;
-
 /// Makes a container, and serves it until home ends it or is lost. `connect` opens a lane to home.
 ///
 /// Call it before there are threads. A process that has changed its user still needs its capabilities, which it loses here.

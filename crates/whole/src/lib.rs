@@ -6,7 +6,7 @@
 //! | mosexec | `client` | describes the job, mirrors its terminal, passes on signals, ends as the job has |
 //! | the *deputy*, at home | `deputy`, `mirror` | one for each container: serves files and streams, and lingers |
 //! | the runtime, on the host | `host` | serves the container's root, sends the log, starts jobs |
-//! | all | `wire`, `local`, `requests`, `console`, `job` | messages |
+//! | all | `wire`, `local`, `requests`, `console`, `job`, `view` | messages |
 //! | both ends | `stream`, `outbox`, `window`, `clock`, `threads` | relaying and pacing |
 #![forbid(unsafe_code)]
 
@@ -14,6 +14,8 @@ mod client;
 mod clock;
 mod console;
 mod deputy;
+#[cfg(test)]
+mod histories;
 pub mod host;
 mod job;
 mod local;
@@ -22,6 +24,7 @@ mod outbox;
 mod requests;
 mod stream;
 mod threads;
+mod view;
 mod window;
 mod wire;
 

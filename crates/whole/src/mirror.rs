@@ -403,6 +403,14 @@ impl Mirror {
         }
     }
 
+    /// Tells the replica a file's attributes in any case.
+    fn refresh(&mut self, id: NodeId) -> Result<()> {
+        let status = self.restat(id)?;
+        let found = self.describe(id, &status)?;
+        self.updates.push(Update::Changed(found));
+        Ok(())
+    }
+
     /// Returns the present status of a file, and tells the replica if that is news. `ESTALE`: the file has lost its names.
     fn restat(&mut self, id: NodeId) -> Result<Status> {
         if id == NodeId::ROOT {

@@ -25,8 +25,8 @@ pub(crate) enum Request {
     Describe,
     /// The deputy closes the connection when the container has ended.
     End,
-    /// The answer is empty, and another request follows.
-    Await,
+    /// The answer is the deputy's [`View`](crate::view::View), and another request may follow.
+    View,
     /// Comes with the files of the job's [streams](Spec::streams). [`Reply`]s follow.
     Run { spec: Box<Spec>, linger: Duration },
 }
@@ -86,12 +86,14 @@ pub struct Description {
 }
 
 /// One of this user's containers.
-#[derive(Debug)]
+#[derive(Debug, Serialize)]
 pub struct Container {
+    #[serde(skip)]
     name: String,
     /// Pid of its deputy.
     pub deputy: i32,
     /// Its state.
+    #[serde(flatten)]
     pub description: Description,
 }
 

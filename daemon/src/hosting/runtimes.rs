@@ -111,7 +111,7 @@ fn launch(
     // The user of an ssh host can run any program there anyway.
     ensure!(
         setup.whole.is_none() || guests.whole || matches!(daemon.purpose, Purpose::SshHost(_)),
-        "it takes no whole jobs, until its mosd.toml has `whole = true` under [guests]"
+        node::lacks::WHOLE_JOBS
     );
     let mut runtimes = lock(&daemon.runtimes);
     ensure!(

@@ -7,6 +7,7 @@ mod housekeeping;
 mod lists;
 mod outages;
 mod site;
+mod whole;
 
 use std::io::{BufRead, BufReader, Write};
 

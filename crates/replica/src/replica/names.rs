@@ -281,11 +281,12 @@ impl Replica {
     }
 
     fn drop_link(&mut self, id: NodeId, now: Time) -> Answer<()> {
-        let attr = &mut self.edit(id, now)?.attr;
-        attr.nlink = if attr.kind == Kind::Directory {
-            0
-        } else {
-            attr.nlink.saturating_sub(1)
+        let Node { attr, names, .. } = self.edit(id, now)?;
+        // Home may have told of a file's new name, and not yet that the old one is gone.
+        attr.nlink = match attr.kind {
+            Kind::Directory if *names == 0 => 0,
+            Kind::Directory => attr.nlink,
+            _ => attr.nlink.saturating_sub(1).max(*names),
         };
         if attr.nlink == 0 {
             self.unfinished.remove(&id);

@@ -69,7 +69,9 @@ impl Replica {
             directory.get(place.name.as_bytes()),
             found.as_ref().map(|found| found.node),
         );
-        if self.pending_names.contains_key(&place) {
+        // Home has renamed a file that the job has removed. Changes of a file without links are not logged.
+        let removed = id.and_then(|id| self.nodes.get(&id)).filter(|node| node.attr.nlink == 0);
+        if self.pending_names.contains_key(&place) || removed.is_some_and(|node| node.is_pending(self.log.applied)) {
             return self.ask_again(Change::RefreshName(place));
         }
         match found {
@@ -103,7 +105,7 @@ impl Replica {
         let Some(node) = self
             .nodes
             .get_mut(&id)
-            .filter(|node| node.epoch != epoch && node.attr.kind == attr.kind)
+            .filter(|node| (node.epoch != epoch || node.attr.nlink == 0 && attr.nlink > 0) && node.attr.kind == attr.kind)
         else {
             return;
         };

@@ -12,11 +12,14 @@ use anyhow::{Context, anyhow, bail, ensure};
 use node::api::daemon::{Client, Node, Status};
 use node::api::job::HOME_NODE;
 use node::api::job_daemon::{self, Awaited, Held};
+use protocol::transport::key_bytes::{random_bytes, to_hex};
 use sys::proc_text;
 
 use super::Options;
 use crate::deputy::{DEPUTY, Setup, Way};
-use crate::requests;
+use crate::local;
+use crate::requests::{self, Request};
+use crate::view::View;
 
 /// The variables that decide which machine a host's name means.
 const VARIABLES: [&str; 5] = [
@@ -35,6 +38,9 @@ const RIGHTS: [&str; 6] = [
     "NoNewPrivs:",
     "Seccomp_filters:",
 ];
+
+/// Most containers on one host that later jobs can find, each with another view of the files.
+const NAMES: u32 = 8;
 
 /// The host that the user asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,7 +71,8 @@ pub(super) fn connect(options: &Options) -> anyhow::Result<UnixStream> {
                 home: HOME_NODE.to_string(),
                 cluster: None,
             };
-            start_or_join(options, &node.to_string(), "embedded", || Ok((setup, None)))
+            let host = setup.host.clone();
+            existing(options, std::slice::from_ref(&host), "embedded")?.map_or_else(|| start_or_join(options, &host, "embedded", || Ok((setup, None))), Ok)
         }
         Wanted::Named(name) if node::ssh_hosts::listed()?.contains(name) => {
             over_ssh(std::slice::from_ref(name))
@@ -213,8 +220,8 @@ fn first_that_serves(
     bail!(refusals.join("\nmosexec: "))
 }
 
-/// Returns the name of the socket for a host. Jobs share a container only if they run the same programs and have the same view of home.
-fn name(options: &Options, host: &str, way: &str) -> anyhow::Result<String> {
+/// Returns the names that the socket for a host may have. Jobs share a container only if they run the same programs with the same rights.
+fn names(options: &Options, host: &str, way: &str) -> anyhow::Result<Vec<String>> {
     let files = [
         "/proc/self/exe".into(),
         options.programs.join("homenode-runtime"),
@@ -227,7 +234,6 @@ fn name(options: &Options, host: &str, way: &str) -> anyhow::Result<String> {
     });
     let views = [
         "/",
-        "/proc/self/ns/mnt",
         "/proc/self/ns/user",
         "/proc/self/ns/pid",
         "/proc/self/ns/uts",
@@ -252,43 +258,41 @@ fn name(options: &Options, host: &str, way: &str) -> anyhow::Result<String> {
             VARIABLES.map(std::env::var_os)
         )
     );
-    Ok(blake3::hash(all.as_bytes()).to_hex()[..32].to_owned())
+    let digest = blake3::hash(all.as_bytes()).to_hex();
+    Ok((0..NAMES).map(|number| format!("{}-{number}", &digest[..32])).collect())
+}
+
+/// Connects to a deputy that sees the files as this process does. One that is starting answers when it is ready.
+fn join(name: &str) -> Option<UnixStream> {
+    let (deputy, _) = requests::connect(name).ok()?;
+    local::send(&deputy, &Request::View, &[]).ok()?;
+    local::receive::<View>(&deputy).ok()?.0.is_like(&View::own()).then_some(deputy)
 }
 
 /// Connects to a container that lingers on one of the `hosts`. Its warm caches are worth more than another host's idle cores.
 fn existing(options: &Options, hosts: &[String], way: &str) -> anyhow::Result<Option<UnixStream>> {
-    let names = hosts
-        .iter()
-        .map(|host| name(options, host, way))
-        .collect::<anyhow::Result<Vec<_>>>()?;
-    Ok(names
-        .iter()
-        .find_map(|name| requests::connect(name).ok())
-        .map(|(deputy, _)| deputy))
+    let names = hosts.iter().map(|host| names(options, host, way)).collect::<anyhow::Result<Vec<_>>>()?;
+    Ok(names.iter().flatten().find_map(|name| join(name)))
 }
 
 /// Starts a deputy with the setup that `prepare` returns, unless another job has just done so.
-fn start_or_join(
-    options: &Options,
-    host: &str,
-    way: &str,
-    prepare: impl FnOnce() -> anyhow::Result<(Setup, Option<Held>)>,
-) -> anyhow::Result<UnixStream> {
-    let mut name = name(options, host, way)?;
-    let listener = loop {
-        match UnixListener::bind_addr(&requests::address(&name)?) {
-            Err(error) if error.kind() == ErrorKind::AddrInUse => match requests::connect(&name) {
-                Ok((deputy, _)) => return Ok(deputy),
-                // Another user has taken the name, or its deputy is just starting or ending.
-                Err(_) => name = blake3::hash(name.as_bytes()).to_hex()[..32].to_owned(),
+fn start_or_join(options: &Options, host: &str, way: &str, prepare: impl FnOnce() -> anyhow::Result<(Setup, Option<Held>)>) -> anyhow::Result<UnixStream> {
+    // Other users can see the usual names, and take them.
+    let unique = to_hex(&random_bytes()?);
+    for name in names(options, host, way)?.iter().chain([&unique]) {
+        let listener = match UnixListener::bind_addr(&requests::address(name)?) {
+            Err(error) if error.kind() == ErrorKind::AddrInUse => match join(name) {
+                Some(deputy) => return Ok(deputy),
+                None => continue,
             },
-            bound => break bound.context("make the socket of the deputy")?,
-        }
-    };
-    let (deputy, _) = requests::connect(&name).context("connect to the socket of the deputy")?;
-    let (setup, _login) = prepare()?;
-    start(&setup, listener).map_err(|error| anyhow!("--whole on {host}: {error:#}"))?;
-    Ok(deputy)
+            bound => bound.context("make the socket of the deputy")?,
+        };
+        let (deputy, _) = requests::connect(name).context("connect to the socket of the deputy")?;
+        let (setup, _login) = prepare()?;
+        start(&setup, listener).map_err(|error| anyhow!("--whole on {host}: {error:#}"))?;
+        return Ok(deputy);
+    }
+    bail!("all names for the socket of the deputy are taken")
 }
 
 /// Returns when the container is ready.

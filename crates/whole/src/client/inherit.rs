@@ -6,7 +6,7 @@ use std::io::{Seek, SeekFrom};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use nix::fcntl::{FcntlArg, fcntl};
@@ -17,7 +17,7 @@ use sys::{limits, process};
 use super::Options;
 use super::terminal::Terminal;
 use crate::job::{Channel, FILES_MAX, Inherited, Source, Spec, WORD_BYTES_MAX};
-use crate::mirror::OWN_DIRECTORIES;
+use crate::view::is_of_container;
 
 /// The devices that the container has, by their minor numbers.
 const MEMORY_DEVICES: [(u32, &str); 5] = [
@@ -152,12 +152,6 @@ impl Inheritance {
                 .map(|after| file.seek(SeekFrom::Start(after)));
         }
     }
-}
-
-fn is_of_container(path: &Path) -> bool {
-    OWN_DIRECTORIES
-        .iter()
-        .any(|own| path.starts_with(Path::new("/").join(own)))
 }
 
 fn directory() -> anyhow::Result<PathBuf> {

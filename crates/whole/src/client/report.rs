@@ -147,6 +147,7 @@ pub(super) fn end(
     }
     let micros = |time: Duration| time.as_micros() as u64;
     let statistics = serde_json::json!({
+        "version": 1,
         "command": Vec::from_iter(options.command.iter().map(|word| word.to_string_lossy())),
         "elapsed_us": micros(elapsed),
         "processes": [],

@@ -18,6 +18,7 @@ use crate::job::Spec;
 use crate::mirror::Mirror;
 use crate::requests::{Description, Outcome, Reply, Request, Started};
 use crate::stream::{End, Side, Stream};
+use crate::view::View;
 use crate::wire::{Ending, Flow, JobId, Progress, StreamId, ToHost};
 use crate::{clock, local};
 
@@ -52,7 +53,7 @@ pub(super) fn serve(deputy: &Arc<Deputy>, socket: UnixStream) -> io::Result<()> 
     socket.set_read_timeout(Some(REQUEST_WITHIN))?;
     loop {
         match local::receive(&socket)? {
-            (Request::Await, _) => local::send(&socket, &(), &[])?,
+            (Request::View, _) => local::send(&socket, &View::own(), &[])?,
             (Request::Describe, _) => return local::send(&socket, &describe(deputy), &[]),
             (Request::End, _) => {
                 deputy.change(|state| state.is_ending = true);

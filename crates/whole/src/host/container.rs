@@ -27,14 +27,6 @@ pub(super) struct Container {
     device: Option<OwnedFd>,
 }
 
-/// Tries whether this process can make a container. Call it as [`run`](super::run).
-///
-/// # Errors
-/// Why it cannot, and what to do.
-pub fn check() -> anyhow::Result<()> {
-    Container::start(process::ids()).map(drop)
-}
-
 impl Container {
     /// Makes the namespaces, in which this user has the ids `inside`, and mounts a FUSE file system there.
     pub(super) fn start(inside: Ids) -> anyhow::Result<Container> {

@@ -191,12 +191,7 @@ impl Mirror {
             Change::Times { file, atime, mtime } => self.set_times(*file, *atime, *mtime),
             Change::Sync(id) => self.sync(*id),
             Change::RefreshName(place) => self.announce(place),
-            Change::RefreshFile(id) => {
-                let status = self.restat(*id)?;
-                let found = self.describe(*id, &status)?;
-                self.updates.push(Update::Changed(found));
-                Ok(())
-            }
+            Change::RefreshFile(id) => self.refresh(*id),
         }
     }
 
@@ -307,6 +302,7 @@ impl Mirror {
             return;
         }
         self.applying.writers.remove(&id);
+        self.applying.changing.remove(&id);
         self.orphans.remove(&id);
         self.open_directories.remove(&id);
         match self.readers.is_kept(id) {
@@ -456,7 +452,7 @@ impl Mirror {
             let known = self.known_mut(file.node)?;
             known.epoch = known.epoch.wrapping_add(1);
             known.written = known.epoch;
-            self.make(&Change::RefreshFile(file.node))?;
+            self.refresh(file.node)?;
         }
         Ok(())
     }

@@ -22,6 +22,8 @@ const STEM_BYTES_MAX: usize = 160;
 pub(super) struct Conflicts {
     /// Where a file is that the job has at another place.
     diverted: HashMap<(Place, NodeId), Place>,
+    /// Files that home lacks, or has only a part of.
+    damaged: HashSet<NodeId>,
     /// Files and names that differ from the job's, because a change has failed. The job keeps its view until it ends.
     failed: HashSet<NodeId>,
     failed_places: HashSet<Place>,
@@ -83,22 +85,25 @@ impl Mirror {
 
     /// Whether a change builds on one that has failed. It is left out: a damaged file must not replace a sound one, or look finished.
     pub(super) fn follows_failure(&mut self, change: &Change) -> bool {
-        let failed = &mut self.conflicts.failed;
-        let Some((id, places, _)) = subject(change).filter(|_| !failed.is_empty()) else {
+        let damaged = &self.conflicts.damaged;
+        let Some((id, places, _)) = subject(change).filter(|_| !damaged.is_empty()) else {
             return false;
         };
         let is_removal = matches!(change, Change::Remove { .. }) && self.nodes.contains_key(&id);
-        let follows = failed.contains(&id) && !is_removal
-            || places
-                .iter()
-                .any(|place| failed.contains(&place.dir) && !self.nodes.contains_key(&place.dir));
+        let follows = damaged.contains(&id) && !is_removal || places.iter().any(|place| damaged.contains(&place.dir));
         if follows {
-            failed.insert(id);
-            self.conflicts
-                .failed_places
-                .extend(places.into_iter().cloned());
+            self.leave_out(change, id, &places);
         }
         follows
+    }
+
+    /// Records that a change of file `id` and of these `places` has not been made.
+    fn leave_out(&mut self, change: &Change, id: NodeId, places: &[&Place]) {
+        if matches!(change, Change::Create { .. } | Change::Truncate { .. } | Change::Write { .. } | Change::Punch { .. }) {
+            self.conflicts.damaged.insert(id);
+        }
+        self.conflicts.failed.insert(id);
+        self.conflicts.failed_places.extend(places.iter().copied().cloned());
     }
 
     pub(super) fn fail(&mut self, change: &Change, errno: Errno) {
@@ -116,22 +121,7 @@ impl Mirror {
             "cannot {verb} {} as the job has done: {why}",
             path.display()
         ));
-        if !matches!(
-            change,
-            Change::Mode { .. }
-                | Change::Xattr { .. }
-                | Change::Times { .. }
-                | Change::Sync(_)
-                | Change::Link { .. }
-        ) {
-            self.conflicts.failed.insert(id);
-        }
-        self.conflicts
-            .failed_places
-            .extend(places.into_iter().cloned());
-        if let Ok(place) = self.place(id) {
-            self.conflicts.failed_places.insert(place);
-        }
+        self.leave_out(change, id, &places);
     }
 
     /// Replaces the job's view of failed changes with home's.
@@ -143,19 +133,17 @@ impl Mirror {
                 .iter()
                 .filter_map(|place| self.entry(place).flatten()),
         );
-        for id in failed.union(&named) {
-            match self
-                .nodes
-                .get_mut(id)
-                .filter(|known| !known.names.is_empty())
-            {
+        for id in failed.union(&named).copied() {
+            match self.nodes.get_mut(&id).filter(|known| !known.names.is_empty()) {
                 Some(known) => known.epoch = known.epoch.wrapping_add(1),
-                None => self.updates.push(Update::Gone(vec![*id])),
+                None => self.updates.push(Update::Gone(vec![id])),
             }
         }
-        // ESTALE: the replica has been told that the directory is gone.
+        // ESTALE: the replica has been told that the file or its directory is gone.
         places.iter().for_each(|place| _ = self.announce(place));
+        failed.into_iter().for_each(|id| _ = self.refresh(id));
         self.conflicts.diverted.clear();
+        self.conflicts.damaged.clear();
     }
 
     /// Refuses to remove what home has changed.
@@ -252,6 +240,7 @@ impl Mirror {
         self.begin_change(id)?;
         self.add_writer(id, copy);
         self.updates.push(Update::Diverted(id));
+        self.conflicts.failed.insert(id);
         // Home's file gets a new id.
         names.iter().try_for_each(|name| self.announce(name))
     }

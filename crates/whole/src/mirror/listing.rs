@@ -51,12 +51,8 @@ impl Mirror {
             ENTRIES_PER_MISS * (1 + listing.misses as usize),
         );
         match request {
-            // The listing has crossed the request.
+            // The listing has crossed the request, or has come before the replica knew its directory.
             Request::Lookup(place) if is_complete => self.announce(place),
-            Request::List(dir) if is_complete => {
-                self.tell(*dir, Vec::new(), true);
-                Ok(())
-            }
             Request::Lookup(place) => match self.list(place.dir, entries_max) {
                 Ok(Some(_)) => Ok(()),
                 Ok(None) | Err(Errno::ACCESS) => {

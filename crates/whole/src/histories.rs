@@ -1,0 +1,121 @@
+//! Seeded histories of a replica and a real directory. The job's calls are made on a plain directory, too, and have to give the same
+//! results. Messages are delayed at random.
+
+mod calls;
+mod pair;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+
+use calls::Call;
+use pair::Pair;
+
+/// Kind and mode, links, and the content or the target of each path.
+type Tree = BTreeMap<PathBuf, (u32, u64, Vec<u8>)>;
+
+fn tree(top: &Path) -> Tree {
+    let (mut all, mut directories) = (Tree::new(), vec![top.to_owned()]);
+    while let Some(directory) = directories.pop() {
+        for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+            let meta = fs::symlink_metadata(&path).unwrap();
+            let content = match () {
+                () if meta.is_file() => fs::read(&path).unwrap(),
+                () => fs::read_link(&path).map(|target| target.into_os_string().into_encoded_bytes()).unwrap_or_default(),
+            };
+            all.insert(path.strip_prefix(top).unwrap().to_owned(), (meta.mode(), if meta.is_dir() { 0 } else { meta.nlink() }, content));
+            directories.extend(meta.is_dir().then_some(path));
+        }
+    }
+    all
+}
+
+fn assert_same(one: &Tree, other: &Tree, history: &[String]) {
+    let differs = Vec::from_iter(one.keys().chain(other.keys()).filter(|path| one.get(*path) != other.get(*path)));
+    let shown = |tree: &Tree| Vec::from_iter(differs.iter().map(|path| tree.get(*path).map(|(mode, links, content)| (format!("{mode:o}"), *links, content.len()))));
+    assert!(differs.is_empty(), "{differs:?}: {:?} and {:?} after {history:#?}", shown(one), shown(other));
+}
+
+fn seeds(count: u64) -> impl Iterator<Item = (SmallRng, Vec<String>)> {
+    let count = std::env::var("HISTORIES").map_or(count, |count| count.parse().unwrap());
+    (0..count).map(|seed| (SmallRng::seed_from_u64(seed), vec![format!("seed {seed}")]))
+}
+
+#[test]
+fn jobs_and_home_take_turns_and_all_is_as_on_one_machine() {
+    for (mut random, mut history) in seeds(60) {
+        let (home, plain) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let mut pair = Pair::new(home.path());
+        for _ in 0..4 {
+            for _ in 0..random.random_range(0..25) {
+                let call = Call::random(&mut random);
+                history.push(format!("home: {call:?}"));
+                assert_eq!(call.make(home.path()), call.make(plain.path()));
+            }
+            pair.start_job();
+            for _ in 0..60 {
+                let call = Call::random(&mut random);
+                history.push(format!("job: {call:?}"));
+                assert_eq!(pair.call(&call), call.make(plain.path()), "{history:#?}");
+                history.extend(pair.step(&mut random));
+            }
+            pair.drain();
+            assert_eq!(pair.problems, [""; 0], "{history:#?}");
+            assert_same(&tree(home.path()), &tree(plain.path()), &history);
+            assert_same(&pair.tree(), &tree(plain.path()), &history);
+            pair.assert_times_are_at_home(&history);
+        }
+    }
+}
+
+#[test]
+fn after_changes_on_both_sides_at_once_the_next_job_sees_home() {
+    for (mut random, mut history) in seeds(100) {
+        let home = tempfile::tempdir().unwrap();
+        (0..30).for_each(|_| _ = Call::random(&mut random).make(home.path()));
+        let mut pair = Pair::new(home.path());
+        for _ in 0..3 {
+            pair.start_job();
+            for _ in 0..40 {
+                let (call, is_at_home) = (Call::random(&mut random), random.random_ratio(1, 3));
+                let result = if is_at_home { call.make(home.path()) } else { pair.call(&call) };
+                history.push(format!("{}: {call:?} {:?}", if is_at_home { "home" } else { "job" }, result.map(drop)));
+                history.extend(pair.step(&mut random));
+            }
+            pair.drain();
+            pair.start_job();
+            history.append(&mut pair.problems);
+            assert_same(&pair.tree(), &tree(home.path()), &history);
+        }
+    }
+}
+
+/// Each side writes files of its own words, and nobody removes any. So every word has to be somewhere at home in the end.
+#[test]
+fn no_write_of_either_side_is_lost_unseen() {
+    for (mut random, mut history) in seeds(100) {
+        let home = tempfile::tempdir().unwrap();
+        fs::write(home.path().join("a"), "old").unwrap();
+        let mut pair = Pair::new(home.path());
+        pair.start_job();
+        let mut words = Vec::new();
+        for number in 0..30 {
+            let (path, word) = (PathBuf::from(["a", "b", "c"][random.random_range(0..3)]), format!("<{number}>"));
+            let is_at_home = random.random_bool(0.5);
+            let calls = [Call::Create(path.clone()), Call::Write(path, None, word.clone().into())];
+            let results = calls.map(|call| if is_at_home { call.make(home.path()) } else { pair.call(&call) });
+            history.push(format!("{word} at home: {is_at_home}: {results:?}"));
+            words.extend(results[1].is_ok().then_some(word));
+            history.extend(pair.step(&mut random));
+        }
+        pair.drain();
+        let all = tree(home.path());
+        let text = String::from_utf8(all.values().flat_map(|(.., content)| content.clone()).collect()).unwrap();
+        assert!(words.iter().all(|word| text.contains(word)), "{text} after {history:#?}");
+        assert_eq!(all.len() > 3, !pair.problems.is_empty(), "{:?} after {history:#?}", pair.problems);
+    }
+}

@@ -1,0 +1,32 @@
+//! Whole jobs on hosts that have nothing but sshd.
+
+use super::site::Site;
+
+#[test]
+fn one_login_serves_many_jobs_and_the_cache_the_next_container() {
+    let Some(site) = Site::of(1) else { return };
+    let said = site.sh(
+        1,
+        r#"head -c 8000000 /dev/urandom > given
+        megabytes() { python3 -c 'import json; print(json.load(open("stats"))["whole"]["sent_bytes"] // 4_000_000 * 4)'; }
+        mosexec -q --whole --ssh h2 --stats stats sh -c 'head -c 8000000 /dev/urandom > made; cat given made | cksum' > sum; cat given made | cksum | cmp - sum
+        HOMENODE_SSH_HOSTS=h2 mosexec -q --whole true; HOMENODE_SSH_HOSTS=h2 mosexec -q --whole --on h2 true; megabytes
+        mosctl containers | wc -l; mosctl containers --end
+        mosexec -q --whole --ssh h2 --linger 0 --stats stats cat given made | cmp - <(cat given made); megabytes"#,
+    );
+    assert_eq!(said, "8\n2\n0\n");
+    assert_eq!(site.sh(2, "grep -c Accepted /run/sshd.log"), "2\n");
+    site.await_nothing_left(&[1, 2]);
+}
+
+#[test]
+fn a_host_that_cannot_serve_is_passed_over_or_named() {
+    let Some(site) = Site::of(2) else { return };
+    site.sh(2, "touch /run/closed; chmod 0 /run/closed; mount --bind /run/closed /dev/fuse");
+    let refused = site.run(1, "mosexec --whole --ssh h2 echo run");
+    assert_eq!((refused.status, &*refused.stdout, &*refused.stderr), (125, "", "mosexec: --whole on h2: this user may not open /dev/fuse, until the administrator runs: chmod 666 /dev/fuse\n"));
+    let said = site.run(1, "export HOMENODE_SSH_HOSTS=h2,h3; mosexec --whole -v --linger 0 echo run; mosctl doctor | grep -e --whole | cut -c 1-12");
+    assert!(said.stderr.contains("the whole job runs on h3"), "{said:?}");
+    assert_eq!(said.ok(), "run\nnote  h2 can\nok    h3 can\n");
+    site.await_nothing_left(&[1, 2, 3]);
+}

@@ -1,0 +1,97 @@
+//! Files: what the job sees of home's, and what home gets of the job's.
+
+use super::{as_natively, output, run};
+
+#[test]
+fn a_build_is_right_and_leaves_nothing_to_do_at_home() {
+    let said = as_natively(
+        r#"echo 'int main(void) { return WORD; }' > main.c; echo '#define WORD 7' > word.h
+        printf 'main: main.o\nmain.o: main.c word.h\n\tcc -include word.h -c main.c\n' > Makefile
+        $W make -s; ./main; echo $?; make -q; echo $?
+        echo '#define WORD 8' > word.h; $W make -s; ./main; echo $?; make -q; echo $?; $W make -q; echo $?"#,
+    );
+    assert_eq!(said, "7\n0\n8\n0\n0\n");
+}
+
+#[test]
+fn links_modes_holes_attributes_and_times_arrive() {
+    as_natively(
+        r#"echo old > kept; ln kept alias; inode=$(stat -c %i kept)
+        $W sh -c 'echo new > kept; ln -s nowhere link; mkdir -m 2750 dir; mkfifo dir/fifo; ln kept dir/third
+            truncate -s 1G sparse; echo end >> sparse; chmod 411 sparse; touch -h -d "2001-02-03 04:05:06.123456789" link kept sparse dir'
+        $W python3 -c 'import os; os.setxattr("kept", "user.word", b"value")'
+        stat -c '%N %a %h %F %y' kept alias link dir dir/third sparse; stat -c %F dir/fifo; cat alias; tail -c 4 sparse
+        echo $((inode == $(stat -c %i kept))) $(($(stat -c %b sparse) < 1000))
+        python3 -c 'import os; print(os.getxattr("alias", "user.word"))'"#,
+    );
+}
+
+#[test]
+fn each_job_begins_with_the_present_files() {
+    as_natively(
+        r#"show() { $W sh -c 'cat a d/*; ls; readlink l' 2>&1; }
+        mkdir d; echo 1 > a; echo 2 > d/b; ln -s a l; show
+        # The same size and mtime.
+        touch -r a stamp; echo 3 > a; touch -r stamp a; show
+        mv d e; mkdir d; echo 4 > d/c; ln -sf e l; show
+        # inotify reports no write through a mapping.
+        python3 -c 'import mmap; mmap.mmap((file := open("a", "r+b")).fileno(), 0)[0] = 53'; show
+        rm -r a d; show; true"#,
+    );
+}
+
+#[test]
+fn files_and_streams_keep_their_order_in_both_directions() {
+    let said = as_natively(
+        r#"coproc $W sh -c 'while read n; do cat question > answer-$n; echo $n; done'
+        for n in $(seq 20); do
+            echo "word $n" > question; echo $n >&${COPROC[1]}; read -u ${COPROC[0]} m; cat answer-$m
+        done
+        exec {COPROC[1]}>&-; wait"#,
+    );
+    assert!(said.ends_with("word 19\nword 20\n"));
+}
+
+#[test]
+fn a_temporary_file_never_crosses() {
+    let said = output(
+        r#"$W --stats stats python3 -c 'import os
+for _ in range(400): open("scratch", "wb").write(os.urandom(50_000)); os.remove("scratch")'
+        python3 -c 'import json; print(json.load(open("stats"))["whole"]["received_bytes"])'"#,
+    );
+    assert!(said.trim().parse::<u64>().unwrap() < 10_000_000, "{said}");
+}
+
+#[test]
+fn a_file_that_both_sides_write_is_kept_twice() {
+    // The deputy is stopped, so neither side hears of the other's write before it makes its own.
+    let said = run(
+        r#"echo old > file; $W true; deputy=$(mosctl containers | awk 'NR == 2 { print $2 }')
+        $W sh -c 'cat file > /dev/null; touch ready; kill -STOP $$; echo job > file' & job=$!
+        await 'test -e ready && grep -q "^State:.T" /proc/$job/status'
+        inner=$(pgrep -f '^sh -c cat file'); kill -STOP $deputy; echo at home > file; kill -CONT $inner
+        await '! kill -0 $inner 2> /dev/null'; kill -CONT $deputy $job
+        wait $job; echo $?; cat file file.conflict-*; $W cat file"#,
+    );
+    assert_eq!(said.stdout, "74\nat home\njob\nat home\n", "{said:?}");
+    assert!(said.stderr.contains("/file has been changed both at home and by the job"), "{said:?}");
+}
+
+#[test]
+fn output_that_home_cannot_write_is_named_and_the_status_is_not_0() {
+    let said = run("ulimit -f 100; $W sh -c 'for n in 1 2; do head -c 60000 /dev/zero; done' >> log; echo $?");
+    assert_eq!(said.stdout, "74\n", "{said:?}");
+    assert!(said.stderr.contains("cannot write the job's output: File too large"), "{said:?}");
+}
+
+#[test]
+fn a_file_that_a_lost_host_was_writing_does_not_look_finished() {
+    let said = run(
+        r#"$W sh -c 'echo whole > done; exec 3> half; echo part >&3; echo ready; exec sleep 1000' > >(cat > said) & job=$!
+        await 'test -s said'; kill -9 $(pgrep -f '/homenode-runtime$' | head -n 1); wait $job 2> /dev/null; echo $?
+        cat done half; find done half -newermt 1971-01-01
+        await '! pgrep "homenode|sleep" > /dev/null'"#,
+    );
+    assert_eq!(said.stdout, "137\nwhole\npart\ndone\n", "{said:?}");
+    assert!(said.stderr.contains("/half is incomplete, and dated back"), "{said:?}");
+}

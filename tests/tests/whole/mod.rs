@@ -1,0 +1,42 @@
+//! `mosexec --whole`. `guests.rs` has the guest programs under it, and `ssh/whole.rs` real logins.
+
+mod files;
+mod hosts;
+mod inheritance;
+mod lingering;
+mod terminal;
+
+use std::process::{Command, Stdio};
+
+use homenode_tests::{CleanEnvironment, PATH, mosexec};
+use testbed::cluster::Said;
+
+/// `$W` runs a whole job on this machine. `await TEST` waits until the test succeeds.
+const PRELUDE: &str = r#"W='mosexec --whole --embedded 2'
+await() { until eval "$1"; do sleep 0.02; done; }
+trap 'mosctl containers --end' EXIT
+"#;
+
+/// Runs a script of bash in a new directory, which is its home.
+fn run(script: &str) -> Said {
+    let directory = tempfile::tempdir().unwrap();
+    let mut command = Command::new("setsid");
+    command.args(["-w", "bash", "-c", &format!("{PRELUDE}{script}")]).clean_env().current_dir(&directory);
+    command.env("PATH", format!("{}:{PATH}", mosexec().with_file_name("").display()));
+    command.env("HOME", directory.path()).env("XDG_CONFIG_HOME", directory.path()).env("HOMENODE_CACHE", directory.path().join(".cache"));
+    Said::at_end_of(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
+}
+
+/// Returns the output of a script that succeeds and complains of nothing.
+fn output(script: &str) -> String {
+    let said = run(script);
+    assert_eq!(said.stderr, "", "{said:?}");
+    said.ok()
+}
+
+/// Checks that a script prints the same with `$W` as without, and returns that.
+fn as_natively(script: &str) -> String {
+    let native = output(&format!("W=env; {script}"));
+    assert_eq!(output(script), native);
+    native
+}
