@@ -41,7 +41,6 @@ macro_rules! guests {
         in_way!(elsewhere, Elsewhere: $($name)* $($bound)* $($seeing)* $($traced)*;);
         in_way!(stepped, Stepped: $($name)* $($bound)*;);
         in_way!(shuffled, Wandering: $($name)* $($bound)*; $($seeing)*);
-        in_way!(whole, Whole: $($name)* $($bound)* $($seeing)* $($traced)*;);
         in_way!(campaign_dying, Dying: $($name)*;);
         const LISTED: &[&str] = &[$(stringify!($name),)* $(stringify!($bound),)* $(stringify!($seeing),)* $(stringify!($traced),)*];
     };
@@ -71,6 +70,16 @@ guests! {
     seen_traced:
         proc_live waitid_info;
 }
+
+// The programs about files and what a process inherits. `docs/reference/whole.md` has the differences that the last ones meet.
+in_way!(whole, Whole:
+    core_file daemon descriptors errors_length errors_order errors_partial errors_path exec_arguments exec_errors exec_keeps exec_scripts
+    files_at files_basic files_big files_cached files_copy files_directory files_names files_rewritten files_seeks files_small files_special
+    files_stat files_threads files_vectors files_xattr fresh_looks high_descriptors ignored_signals inherited inotify locks locks_mapped mmap_changes
+    mmap_errors mmap_file mmap_large names_of_bytes namespaces orphans paths_threads rlimits shared_files signal_default socket_unix tty
+    write_bursts write_terminal write_vectors;
+    errors_descriptor files_habits paths_change
+);
 
 #[test]
 fn every_guest_program_is_listed() {

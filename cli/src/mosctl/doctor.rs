@@ -63,7 +63,10 @@ impl Findings {
 
     /// Adds the outcome of [`try_whole`] on `node`, unless that does not want such jobs.
     fn add_whole(&mut self, node: &str, tried: Result<(), String>) {
-        if !tried.as_ref().is_err_and(|why| why.contains(lacks::WHOLE_JOBS)) {
+        if !tried
+            .as_ref()
+            .is_err_and(|why| why.contains(lacks::WHOLE_JOBS))
+        {
             self.add_optional(&format!("{node} can run a job under --whole"), tried);
         }
     }
@@ -354,7 +357,10 @@ struct Host {
 
 /// Runs a program that does nothing with these options of mosexec.
 fn try_program(cli: &Cli, config: &Config, options: &[&str]) -> anyhow::Result<Host> {
-    let ended = mosexec(cli, config, options)?.args(["--stats", "-", "--", "true"]).output().context("start mosexec")?;
+    let ended = mosexec(cli, config, options)?
+        .args(["--stats", "-", "--", "true"])
+        .output()
+        .context("start mosexec")?;
     let said = String::from_utf8_lossy(&ended.stderr);
     let (said, statistics) = said.split_at(said.find("{\"version").unwrap_or(said.len()));
     let said = said.trim().trim_start_matches("mosexec: ");
@@ -372,17 +378,28 @@ fn try_program(cli: &Cli, config: &Config, options: &[&str]) -> anyhow::Result<H
 /// Runs a program under `--whole`, in a container of its own: without a cache it joins none of the user's.
 fn try_whole(cli: &Cli, config: &Config, options: &[&str]) -> Result<(), String> {
     let mut command = mosexec(cli, config, options).map_err(|error| format!("{error:#}"))?;
-    command.args(["--whole", "--linger=0", "--quiet", "true"]).env(node::cache::VARIABLE, "");
-    let ended = command.output().map_err(|error| format!("start mosexec: {error}"))?;
+    command
+        .args(["--whole", "--linger=0", "--quiet", "true"])
+        .env(node::cache::VARIABLE, "");
+    let ended = command
+        .output()
+        .map_err(|error| format!("start mosexec: {error}"))?;
     let said = String::from_utf8_lossy(&ended.stderr);
-    ended.status.success().then_some(()).ok_or_else(|| said.trim().trim_start_matches("mosexec: ").to_owned())
+    ended
+        .status
+        .success()
+        .then_some(())
+        .ok_or_else(|| said.trim().trim_start_matches("mosexec: ").to_owned())
 }
 
 /// Returns a command of the mosexec beside this program.
 fn mosexec(cli: &Cli, config: &Config, options: &[&str]) -> anyhow::Result<Command> {
     let own = std::env::current_exe().context("find our own program")?;
     let mut mosexec = Command::new(own.with_file_name("mosexec"));
-    mosexec.args(options).env_remove("HOMENODE_LOG").stdin(Stdio::null());
+    mosexec
+        .args(options)
+        .env_remove("HOMENODE_LOG")
+        .stdin(Stdio::null());
     if cli.config.is_some() {
         mosexec.env("HOMENODE_SOCKET", &config.socket);
     }

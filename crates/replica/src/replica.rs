@@ -161,7 +161,7 @@ impl Replica {
         };
         Ok(Stat {
             node: id,
-            ino: attr.ino ^ (device.unwrap_or(0) as u64) << 48,
+            ino: attr.ino ^ (device.unwrap_or(0) as u64) << 44,
             kind: attr.kind,
             mode: attr.shown_mode(),
             has_own_user,

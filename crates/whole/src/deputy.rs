@@ -214,7 +214,7 @@ fn accept(deputy: &Arc<Deputy>, listener: &UnixListener, stop: &EventFd) {
             std::thread::sleep(Duration::from_millis(20));
             continue;
         };
-        if crate::requests::own_peer(&socket).is_ok() {
+        if crate::requests::check_peer(&socket).is_ok() {
             deputy.change(|state| state.clients += 1);
             let serve = move |deputy: &Arc<Deputy>| {
                 let _ = jobs::serve(deputy, socket);

@@ -21,13 +21,25 @@ type Tree = BTreeMap<PathBuf, (u32, u64, Vec<u8>)>;
 fn tree(top: &Path) -> Tree {
     let (mut all, mut directories) = (Tree::new(), vec![top.to_owned()]);
     while let Some(directory) = directories.pop() {
-        for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+        for path in fs::read_dir(directory)
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+        {
             let meta = fs::symlink_metadata(&path).unwrap();
             let content = match () {
                 () if meta.is_file() => fs::read(&path).unwrap(),
-                () => fs::read_link(&path).map(|target| target.into_os_string().into_encoded_bytes()).unwrap_or_default(),
+                () => fs::read_link(&path)
+                    .map(|target| target.into_os_string().into_encoded_bytes())
+                    .unwrap_or_default(),
             };
-            all.insert(path.strip_prefix(top).unwrap().to_owned(), (meta.mode(), if meta.is_dir() { 0 } else { meta.nlink() }, content));
+            all.insert(
+                path.strip_prefix(top).unwrap().to_owned(),
+                (
+                    meta.mode(),
+                    if meta.is_dir() { 0 } else { meta.nlink() },
+                    content,
+                ),
+            );
             directories.extend(meta.is_dir().then_some(path));
         }
     }
@@ -35,9 +47,23 @@ fn tree(top: &Path) -> Tree {
 }
 
 fn assert_same(one: &Tree, other: &Tree, history: &[String]) {
-    let differs = Vec::from_iter(one.keys().chain(other.keys()).filter(|path| one.get(*path) != other.get(*path)));
-    let shown = |tree: &Tree| Vec::from_iter(differs.iter().map(|path| tree.get(*path).map(|(mode, links, content)| (format!("{mode:o}"), *links, content.len()))));
-    assert!(differs.is_empty(), "{differs:?}: {:?} and {:?} after {history:#?}", shown(one), shown(other));
+    let differs = Vec::from_iter(
+        one.keys()
+            .chain(other.keys())
+            .filter(|path| one.get(*path) != other.get(*path)),
+    );
+    let shown = |tree: &Tree| {
+        Vec::from_iter(differs.iter().map(|path| {
+            tree.get(*path)
+                .map(|(mode, links, content)| (format!("{mode:o}"), *links, content.len()))
+        }))
+    };
+    assert!(
+        differs.is_empty(),
+        "{differs:?}: {:?} and {:?} after {history:#?}",
+        shown(one),
+        shown(other)
+    );
 }
 
 fn seeds(count: u64) -> impl Iterator<Item = (SmallRng, Vec<String>)> {
@@ -82,8 +108,16 @@ fn after_changes_on_both_sides_at_once_the_next_job_sees_home() {
             pair.start_job();
             for _ in 0..40 {
                 let (call, is_at_home) = (Call::random(&mut random), random.random_ratio(1, 3));
-                let result = if is_at_home { call.make(home.path()) } else { pair.call(&call) };
-                history.push(format!("{}: {call:?} {:?}", if is_at_home { "home" } else { "job" }, result.map(drop)));
+                let result = if is_at_home {
+                    call.make(home.path())
+                } else {
+                    pair.call(&call)
+                };
+                history.push(format!(
+                    "{}: {call:?} {:?}",
+                    if is_at_home { "home" } else { "job" },
+                    result.map(drop)
+                ));
                 history.extend(pair.step(&mut random));
             }
             pair.drain();
@@ -104,18 +138,43 @@ fn no_write_of_either_side_is_lost_unseen() {
         pair.start_job();
         let mut words = Vec::new();
         for number in 0..30 {
-            let (path, word) = (PathBuf::from(["a", "b", "c"][random.random_range(0..3)]), format!("<{number}>"));
+            let (path, word) = (
+                PathBuf::from(["a", "b", "c"][random.random_range(0..3)]),
+                format!("<{number}>"),
+            );
             let is_at_home = random.random_bool(0.5);
-            let calls = [Call::Create(path.clone()), Call::Write(path, None, word.clone().into())];
-            let results = calls.map(|call| if is_at_home { call.make(home.path()) } else { pair.call(&call) });
+            let calls = [
+                Call::Create(path.clone()),
+                Call::Write(path, None, word.clone().into()),
+            ];
+            let results = calls.map(|call| {
+                if is_at_home {
+                    call.make(home.path())
+                } else {
+                    pair.call(&call)
+                }
+            });
             history.push(format!("{word} at home: {is_at_home}: {results:?}"));
             words.extend(results[1].is_ok().then_some(word));
             history.extend(pair.step(&mut random));
         }
         pair.drain();
         let all = tree(home.path());
-        let text = String::from_utf8(all.values().flat_map(|(.., content)| content.clone()).collect()).unwrap();
-        assert!(words.iter().all(|word| text.contains(word)), "{text} after {history:#?}");
-        assert_eq!(all.len() > 3, !pair.problems.is_empty(), "{:?} after {history:#?}", pair.problems);
+        let text = String::from_utf8(
+            all.values()
+                .flat_map(|(.., content)| content.clone())
+                .collect(),
+        )
+        .unwrap();
+        assert!(
+            words.iter().all(|word| text.contains(word)),
+            "{text} after {history:#?}"
+        );
+        assert_eq!(
+            all.len() > 3,
+            !pair.problems.is_empty(),
+            "{:?} after {history:#?}",
+            pair.problems
+        );
     }
 }

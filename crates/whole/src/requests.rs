@@ -77,6 +77,8 @@ pub(crate) struct Outcome {
 pub struct Description {
     /// Name of its host.
     pub host: String,
+    /// Pid of its deputy.
+    pub deputy: u32,
     /// The jobs that run in it.
     pub jobs: u32,
     /// Seconds since its start.
@@ -90,8 +92,6 @@ pub struct Description {
 pub struct Container {
     #[serde(skip)]
     name: String,
-    /// Pid of its deputy.
-    pub deputy: i32,
     /// Its state.
     #[serde(flatten)]
     pub description: Description,
@@ -101,18 +101,18 @@ pub(crate) fn address(name: &str) -> io::Result<SocketAddr> {
     SocketAddr::from_abstract_name(format!("{NAME}{name}"))
 }
 
-/// Returns the pid at the other end of a socket. `PermissionDenied`: it is another user's.
-pub(crate) fn own_peer(socket: &UnixStream) -> io::Result<i32> {
-    let peer = getsockopt(socket, PeerCredentials)?;
-    (peer.uid() == sys::process::ids().uid)
-        .then_some(peer.pid())
+/// Checks that the other end of a socket is this user's.
+pub(crate) fn check_peer(socket: &UnixStream) -> io::Result<()> {
+    let is_own = getsockopt(socket, PeerCredentials)?.uid() == sys::process::ids().uid;
+    is_own
+        .then_some(())
         .ok_or(ErrorKind::PermissionDenied.into())
 }
 
-/// Connects to this user's deputy with this name. Returns its pid, too.
-pub(crate) fn connect(name: &str) -> io::Result<(UnixStream, i32)> {
+/// Connects to this user's deputy with this name.
+pub(crate) fn connect(name: &str) -> io::Result<UnixStream> {
     let socket = UnixStream::connect_addr(&address(name)?)?;
-    own_peer(&socket).map(|pid| (socket, pid))
+    check_peer(&socket).map(|()| socket)
 }
 
 /// Returns this user's containers that have started.
@@ -129,12 +129,11 @@ pub fn containers() -> anyhow::Result<Vec<Container>> {
             .filter_map(|line| line.rsplit_once(" @")?.1.strip_prefix(NAME)),
     );
     let describe = |name: &str| -> io::Result<Container> {
-        let (socket, deputy) = connect(name)?;
+        let socket = connect(name)?;
         socket.set_read_timeout(Some(ANSWER_WITHIN))?;
         local::send(&socket, &Request::Describe, &[])?;
         Ok(Container {
             name: name.to_owned(),
-            deputy,
             description: local::receive(&socket)?.0,
         })
     };
@@ -148,7 +147,7 @@ impl Container {
     /// Kills its processes. Returns when their changes are at home, and it has ended.
     pub fn end(&self) {
         // After an error it has ended by itself.
-        let _ = connect(&self.name).and_then(|(socket, _)| {
+        let _ = connect(&self.name).and_then(|socket| {
             local::send(&socket, &Request::End, &[]).and_then(|()| local::receive::<()>(&socket))
         });
     }

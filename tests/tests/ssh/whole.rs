@@ -22,9 +22,19 @@ fn one_login_serves_many_jobs_and_the_cache_the_next_container() {
 #[test]
 fn a_host_that_cannot_serve_is_passed_over_or_named() {
     let Some(site) = Site::of(2) else { return };
-    site.sh(2, "touch /run/closed; chmod 0 /run/closed; mount --bind /run/closed /dev/fuse");
+    site.sh(
+        2,
+        "touch /run/closed; chmod 0 /run/closed; mount --bind /run/closed /dev/fuse",
+    );
     let refused = site.run(1, "mosexec --whole --ssh h2 echo run");
-    assert_eq!((refused.status, &*refused.stdout, &*refused.stderr), (125, "", "mosexec: --whole on h2: this user may not open /dev/fuse, until the administrator runs: chmod 666 /dev/fuse\n"));
+    assert_eq!(
+        (refused.status, &*refused.stdout, &*refused.stderr),
+        (
+            125,
+            "",
+            "mosexec: --whole on h2: this user may not open /dev/fuse, until the administrator runs: chmod 666 /dev/fuse\n"
+        )
+    );
     let said = site.run(1, "export HOMENODE_SSH_HOSTS=h2,h3; mosexec --whole -v --linger 0 echo run; mosctl doctor | grep -e --whole | cut -c 1-12");
     assert!(said.stderr.contains("the whole job runs on h3"), "{said:?}");
     assert_eq!(said.ok(), "run\nnote  h2 can\nok    h3 can\n");

@@ -74,14 +74,24 @@ fn a_file_that_both_sides_write_is_kept_twice() {
         wait $job; echo $?; cat file file.conflict-*; $W cat file"#,
     );
     assert_eq!(said.stdout, "74\nat home\njob\nat home\n", "{said:?}");
-    assert!(said.stderr.contains("/file has been changed both at home and by the job"), "{said:?}");
+    assert!(
+        said.stderr
+            .contains("/file has been changed both at home and by the job"),
+        "{said:?}"
+    );
 }
 
 #[test]
 fn output_that_home_cannot_write_is_named_and_the_status_is_not_0() {
-    let said = run("ulimit -f 100; $W sh -c 'for n in 1 2; do head -c 60000 /dev/zero; done' >> log; echo $?");
+    let said = run(
+        "ulimit -f 100; $W sh -c 'for n in 1 2; do head -c 60000 /dev/zero; done' >> log; echo $?",
+    );
     assert_eq!(said.stdout, "74\n", "{said:?}");
-    assert!(said.stderr.contains("cannot write the job's output: File too large"), "{said:?}");
+    assert!(
+        said.stderr
+            .contains("cannot write the job's output: File too large"),
+        "{said:?}"
+    );
 }
 
 #[test]
@@ -93,5 +103,8 @@ fn a_file_that_a_lost_host_was_writing_does_not_look_finished() {
         await '! pgrep "homenode|sleep" > /dev/null'"#,
     );
     assert_eq!(said.stdout, "137\nwhole\npart\ndone\n", "{said:?}");
-    assert!(said.stderr.contains("/half is incomplete, and dated back"), "{said:?}");
+    assert!(
+        said.stderr.contains("/half is incomplete, and dated back"),
+        "{said:?}"
+    );
 }

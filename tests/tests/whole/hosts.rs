@@ -11,7 +11,13 @@ fn a_member_takes_whole_jobs_only_if_its_configuration_says_so() {
     cluster.await_up(3);
     let home = cluster.node(1);
     let refused = home.run("mosexec", &["--whole", "--on", "n2", "touch", "file"]);
-    assert_eq!((refused.status, &*refused.stderr), (125, "mosexec: --whole on n2: it takes no whole jobs, until its mosd.toml has `whole = true` under [guests]\n"));
+    assert_eq!(
+        (refused.status, &*refused.stderr),
+        (
+            125,
+            "mosexec: --whole on n2: it takes no whole jobs, until its mosd.toml has `whole = true` under [guests]\n"
+        )
+    );
     let said = home.script("test ! -e file; mosexec --whole -v --linger 0 sh -c 'id -u > file'; id -u | cmp - file; mosctl --config mosd.toml doctor | grep whole");
     assert!(said.stderr.contains("the whole job runs on n3"), "{said:?}");
     assert_eq!(said.ok(), "ok    n3 can run a job under --whole\n");
@@ -20,26 +26,55 @@ fn a_member_takes_whole_jobs_only_if_its_configuration_says_so() {
 #[test]
 fn what_cannot_apply_is_refused_by_name() {
     for (options, words) in [
-        ("--embedded 2 --survive", "'--whole' cannot be used with '--survive'"),
-        ("--embedded 2 --shuffle 5", "'--whole' cannot be used with '--shuffle <MS>'"),
+        (
+            "--embedded 2 --survive",
+            "'--whole' cannot be used with '--survive'",
+        ),
+        (
+            "--embedded 2 --shuffle 5",
+            "'--whole' cannot be used with '--shuffle <MS>'",
+        ),
         ("--confine", "'--whole' cannot be used with '--confine'"),
-        ("--embedded 2 --on 1", "--whole needs another node than home"),
+        (
+            "--embedded 2 --on 1",
+            "--whole needs another node than home",
+        ),
         ("--embedded 2 --linger soon", "expected a time"),
         ("", "--whole needs a host: name one with --ssh"),
     ] {
         let said = run(&format!("mosexec --whole {options} echo run"));
-        assert!(said.status == 125 && said.stdout.is_empty() && said.stderr.contains(words), "{said:?}");
+        assert!(
+            said.status == 125 && said.stdout.is_empty() && said.stderr.contains(words),
+            "{said:?}"
+        );
     }
 }
 
 #[test]
 fn a_host_that_cannot_serve_names_cause_and_remedy_in_one_line() {
     for (set_up, words) in [
-        ("mount --bind /dev/null /proc/uptime", "systempaths=unconfined"),
-        ("mount -t tmpfs none /mnt; touch /mnt/null; mount --bind /dev/null /mnt/null; mount --move /mnt /dev", "modprobe fuse"),
-        ("echo 0 > /proc/sys/user/max_user_namespaces", "max_.*_namespaces"),
+        (
+            "mount --bind /dev/null /proc/uptime",
+            "systempaths=unconfined",
+        ),
+        (
+            "mount -t tmpfs none /mnt; touch /mnt/null; mount --bind /dev/null /mnt/null; mount --move /mnt /dev",
+            "modprobe fuse",
+        ),
+        (
+            "echo 0 > /proc/sys/user/max_user_namespaces",
+            "max_.*_namespaces",
+        ),
     ] {
-        let said = run(&format!("unshare -rm sh -c '{set_up}; exec $0 echo run' \"$W\""));
-        assert!(said.status == 125 && said.stdout.is_empty() && said.stderr.lines().count() == 1 && said.stderr.contains(words), "{said:?}");
+        let said = run(&format!(
+            "unshare -rm sh -c '{set_up}; exec $0 echo run' \"$W\""
+        ));
+        assert!(
+            said.status == 125
+                && said.stdout.is_empty()
+                && said.stderr.lines().count() == 1
+                && said.stderr.contains(words),
+            "{said:?}"
+        );
     }
 }

@@ -85,5 +85,8 @@ fn make_gets_the_cores_of_the_host() {
 
 #[test]
 fn a_mosexec_within_the_job_joins_it() {
-    assert_eq!(output("$W mosexec --whole --ssh nowhere mosexec echo word"), "word\n");
+    assert_eq!(
+        output("$W mosexec --whole --ssh nowhere mosexec echo word"),
+        "word\n"
+    );
 }

@@ -3,8 +3,9 @@
 use super::{output, run};
 
 /// Defines `which`, which prints a number that only this container has.
-const WHICH: &str = "which() { $W bash -c 'cat /dev/shm/id 2> /dev/null || echo $SRANDOM | tee /dev/shm/id'; }; ";
-const NOTHING_LEFT: &str = "await '! pgrep \"homenode|mosexec\" > /dev/null'";
+const WHICH: &str =
+    "which() { $W bash -c 'cat /dev/shm/id 2> /dev/null || echo $SRANDOM | tee /dev/shm/id'; }; ";
+const NOTHING_LEFT: &str = "await '! pgrep \"^homen|mosexec\" > /dev/null'";
 
 #[test]
 fn later_and_concurrent_jobs_share_a_container_until_it_is_ended() {
@@ -62,7 +63,11 @@ fn nothing_is_left_when_the_deputy_is_killed() {
         kill -9 $(mosctl containers | awk 'NR == 2 {{ print $2 }}'); wait $!; echo $?; {NOTHING_LEFT}; pgrep -f '^sleep 1000'; $W echo again"#
     ));
     assert_eq!(said.stdout, "137\nagain\n", "{said:?}");
-    assert!(said.stderr.contains("its latest changes of files may be missing"), "{said:?}");
+    assert!(
+        said.stderr
+            .contains("its latest changes of files may be missing"),
+        "{said:?}"
+    );
 }
 
 #[test]
@@ -71,5 +76,8 @@ fn tools_show_the_job() {
         r#"$W sleep 1000 & await 'mosps | grep -q "sleep 1000"'; mosps | grep -c ' 2 .*whole.*sleep 1000'; kill $!; wait
         $W -v --report true 2>&1 | cut -c 1-33 | head -n 2"#,
     );
-    assert_eq!(said, "1\nmosexec: the whole job runs on 2,\nmosexec: the whole job has run on\n");
+    assert_eq!(
+        said,
+        "1\nmosexec: the whole job runs on 2,\nmosexec: the whole job has run on\n"
+    );
 }

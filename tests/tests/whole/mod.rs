@@ -21,10 +21,26 @@ trap 'mosctl containers --end' EXIT
 fn run(script: &str) -> Said {
     let directory = tempfile::tempdir().unwrap();
     let mut command = Command::new("setsid");
-    command.args(["-w", "bash", "-c", &format!("{PRELUDE}{script}")]).clean_env().current_dir(&directory);
-    command.env("PATH", format!("{}:{PATH}", mosexec().with_file_name("").display()));
-    command.env("HOME", directory.path()).env("XDG_CONFIG_HOME", directory.path()).env("HOMENODE_CACHE", directory.path().join(".cache"));
-    Said::at_end_of(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
+    command
+        .args(["-w", "bash", "-c", &format!("{PRELUDE}{script}")])
+        .clean_env()
+        .current_dir(&directory);
+    command.env(
+        "PATH",
+        format!("{}:{PATH}", mosexec().with_file_name("").display()),
+    );
+    command
+        .env("HOME", directory.path())
+        .env("XDG_CONFIG_HOME", directory.path())
+        .env("HOMENODE_CACHE", directory.path().join(".cache"));
+    Said::at_end_of(
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap(),
+    )
 }
 
 /// Returns the output of a script that succeeds and complains of nothing.

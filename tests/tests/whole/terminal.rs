@@ -34,7 +34,13 @@ trap 'echo = $(stty size); exit 3' WINCH; echo = resize; while :; do sleep 0.05;
 step("> ", "$W bash job; echo = $?\n"); step("= 31 97", "onx\x7fe\ntwo\n"); step("= password", "secret\n")
 step("= 6", "abc\n\x04"); step("= raw", "\x03"); step("= resize", lambda: resize(40))"#,
     );
-    assert!(said.contains("= one, two") && said.contains("= 03") && said.contains("= 40 97") && said.ends_with("False\n"), "{said}");
+    assert!(
+        said.contains("= one, two")
+            && said.contains("= 03")
+            && said.contains("= 40 97")
+            && said.ends_with("False\n"),
+        "{said}"
+    );
 }
 
 #[test]
@@ -45,14 +51,17 @@ echo = ready; read a; echo "= $a"; while :; do sleep 0.05; done''')
 step("> ", "$W bash job\n"); step("= ready", "\x1a"); step("Stopped", "echo = $?; fg\n"); step("bash job", "word\n")
 step("= word", "\x03"); step("> ", "echo = $? $(cat state)\n")"#,
     );
-    assert!(said.contains("= 148") && said.contains("= 5 saved"), "{said}");
+    assert!(
+        said.contains("= 148") && said.contains("= 5 saved"),
+        "{said}"
+    );
 }
 
 #[test]
 fn a_shell_in_the_job_has_job_control_of_its_own() {
     let said = session(
         r#"step("> ", "PS1='in''ner ' $W bash --norc --noediting -i\n"); step("inner ", "sh -c 'echo = $((6 * 7)); exec sleep 1000'\n")
-step("= 42", "\x1a"); step("Stopped", "echo = $?; kill -9 %1; wait; exit 9\n"); step("> ", "echo = $?\n")"#,
+step("= 42", "\x1a"); step("Stopped", "echo = $?; exec sh -c 'exit 9'\n"); step("> ", "echo = $?\n")"#,
     );
     assert!(said.contains("= 148") && said.contains("= 9"), "{said}");
 }

@@ -70,8 +70,12 @@ impl Replica {
             found.as_ref().map(|found| found.node),
         );
         // Home has renamed a file that the job has removed. Changes of a file without links are not logged.
-        let removed = id.and_then(|id| self.nodes.get(&id)).filter(|node| node.attr.nlink == 0);
-        if self.pending_names.contains_key(&place) || removed.is_some_and(|node| node.is_pending(self.log.applied)) {
+        let removed = id
+            .and_then(|id| self.nodes.get(&id))
+            .filter(|node| node.attr.nlink == 0);
+        if self.pending_names.contains_key(&place)
+            || removed.is_some_and(|node| node.is_pending(self.log.applied))
+        {
             return self.ask_again(Change::RefreshName(place));
         }
         match found {
@@ -102,11 +106,10 @@ impl Replica {
         }: Found,
     ) {
         let applied = self.log.applied;
-        let Some(node) = self
-            .nodes
-            .get_mut(&id)
-            .filter(|node| (node.epoch != epoch || node.attr.nlink == 0 && attr.nlink > 0) && node.attr.kind == attr.kind)
-        else {
+        let Some(node) = self.nodes.get_mut(&id).filter(|node| {
+            (node.epoch != epoch || node.attr.nlink == 0 && attr.nlink > 0)
+                && node.attr.kind == attr.kind
+        }) else {
             return;
         };
         if node.is_pending(applied) {

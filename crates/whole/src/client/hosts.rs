@@ -72,7 +72,10 @@ pub(super) fn connect(options: &Options) -> anyhow::Result<UnixStream> {
                 cluster: None,
             };
             let host = setup.host.clone();
-            existing(options, std::slice::from_ref(&host), "embedded")?.map_or_else(|| start_or_join(options, &host, "embedded", || Ok((setup, None))), Ok)
+            existing(options, std::slice::from_ref(&host), "embedded")?.map_or_else(
+                || start_or_join(options, &host, "embedded", || Ok((setup, None))),
+                Ok,
+            )
         }
         Wanted::Named(name) if node::ssh_hosts::listed()?.contains(name) => {
             over_ssh(std::slice::from_ref(name))
@@ -245,7 +248,9 @@ fn names(options: &Options, host: &str, way: &str) -> anyhow::Result<Vec<String>
     });
     let status = proc_text::read("/proc/self/status").context("read /proc/self/status")?;
     let rights = RIGHTS.map(|field| proc_text::status_field(&status, field));
-    let file_bytes = sys::limits::get(0, sys::limits::RLIMIT_FSIZE)?.hard;
+    let limits = Vec::from_iter(
+        (0..sys::limits::KINDS).map(|kind| sys::limits::get(0, kind).ok().map(|limit| limit.hard)),
+    );
     let all = format!(
         "{:?}",
         (
@@ -254,29 +259,43 @@ fn names(options: &Options, host: &str, way: &str) -> anyhow::Result<Vec<String>
             programs,
             views,
             rights,
-            file_bytes,
+            limits,
             VARIABLES.map(std::env::var_os)
         )
     );
     let digest = blake3::hash(all.as_bytes()).to_hex();
-    Ok((0..NAMES).map(|number| format!("{}-{number}", &digest[..32])).collect())
+    Ok((0..NAMES)
+        .map(|number| format!("{}-{number}", &digest[..32]))
+        .collect())
 }
 
 /// Connects to a deputy that sees the files as this process does. One that is starting answers when it is ready.
 fn join(name: &str) -> Option<UnixStream> {
-    let (deputy, _) = requests::connect(name).ok()?;
+    let deputy = requests::connect(name).ok()?;
     local::send(&deputy, &Request::View, &[]).ok()?;
-    local::receive::<View>(&deputy).ok()?.0.is_like(&View::own()).then_some(deputy)
+    local::receive::<View>(&deputy)
+        .ok()?
+        .0
+        .is_like(&View::own())
+        .then_some(deputy)
 }
 
 /// Connects to a container that lingers on one of the `hosts`. Its warm caches are worth more than another host's idle cores.
 fn existing(options: &Options, hosts: &[String], way: &str) -> anyhow::Result<Option<UnixStream>> {
-    let names = hosts.iter().map(|host| names(options, host, way)).collect::<anyhow::Result<Vec<_>>>()?;
+    let names = hosts
+        .iter()
+        .map(|host| names(options, host, way))
+        .collect::<anyhow::Result<Vec<_>>>()?;
     Ok(names.iter().flatten().find_map(|name| join(name)))
 }
 
 /// Starts a deputy with the setup that `prepare` returns, unless another job has just done so.
-fn start_or_join(options: &Options, host: &str, way: &str, prepare: impl FnOnce() -> anyhow::Result<(Setup, Option<Held>)>) -> anyhow::Result<UnixStream> {
+fn start_or_join(
+    options: &Options,
+    host: &str,
+    way: &str,
+    prepare: impl FnOnce() -> anyhow::Result<(Setup, Option<Held>)>,
+) -> anyhow::Result<UnixStream> {
     // Other users can see the usual names, and take them.
     let unique = to_hex(&random_bytes()?);
     for name in names(options, host, way)?.iter().chain([&unique]) {
@@ -287,7 +306,7 @@ fn start_or_join(options: &Options, host: &str, way: &str, prepare: impl FnOnce(
             },
             bound => bound.context("make the socket of the deputy")?,
         };
-        let (deputy, _) = requests::connect(name).context("connect to the socket of the deputy")?;
+        let deputy = requests::connect(name).context("connect to the socket of the deputy")?;
         let (setup, _login) = prepare()?;
         start(&setup, listener).map_err(|error| anyhow!("--whole on {host}: {error:#}"))?;
         return Ok(deputy);

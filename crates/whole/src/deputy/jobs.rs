@@ -71,6 +71,7 @@ fn describe(deputy: &Deputy) -> Description {
     let state = lock(&deputy.state);
     Description {
         host: deputy.setup.host.clone(),
+        deputy: std::process::id(),
         jobs: state.jobs.len() as u32,
         age_s: deputy.began.elapsed().as_secs(),
         ends_in_s: state.is_idle().then(|| {

@@ -6,7 +6,10 @@ use std::path::{Path, PathBuf};
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
-use replica::{CHUNK_BYTES, Change, Effect, Extent, Kind, Name, NodeId, Place, Refusal, Replica, Seq, SetAttr, SpoolId, Step, Update, Version};
+use replica::{
+    CHUNK_BYTES, Change, Effect, Extent, Kind, Name, NodeId, Place, Refusal, Replica, Seq, SetAttr,
+    SpoolId, Step, Update, Version,
+};
 
 use super::Tree;
 use super::calls::{Call, DIRECTORY_MODE, FILE_MODE, Outcome, TARGET};
@@ -34,7 +37,17 @@ impl Pair {
     pub(super) fn new(home: &Path) -> Pair {
         let (mirror, root) = Mirror::new(home, "host").unwrap();
         let replica = Replica::new(root.clone(), root.attr.device);
-        Pair { home: home.to_owned(), replica, mirror, to_host: VecDeque::new(), to_home: VecDeque::new(), spools: HashMap::new(), cache: HashMap::new(), lookups: Vec::new(), problems: Vec::new() }
+        Pair {
+            home: home.to_owned(),
+            replica,
+            mirror,
+            to_host: VecDeque::new(),
+            to_home: VecDeque::new(),
+            spools: HashMap::new(),
+            cache: HashMap::new(),
+            lookups: Vec::new(),
+            problems: Vec::new(),
+        }
     }
 
     fn at_home<T>(&mut self, act: impl FnOnce(&mut Mirror) -> T) -> T {
@@ -47,8 +60,12 @@ impl Pair {
     /// Lets so many updates arrive. Returns whether one says that a request has failed.
     fn deliver(&mut self, count: usize) -> bool {
         let updates = Vec::from_iter(self.to_host.drain(..count.min(self.to_host.len())));
-        let has_failed = updates.iter().any(|update| matches!(update, Update::Unlisted(..)));
-        updates.into_iter().for_each(|update| self.replica.update(update));
+        let has_failed = updates
+            .iter()
+            .any(|update| matches!(update, Update::Unlisted(..)));
+        updates
+            .into_iter()
+            .for_each(|update| self.replica.update(update));
         for effect in self.replica.take_effects() {
             if let Effect::Unspool(spool) = effect {
                 self.spools.remove(&spool);
@@ -61,9 +78,22 @@ impl Pair {
         let batch = self.replica.take(until, bytes_max, |_, _| is_open);
         let change = |step| match step {
             Step::Change(change) => change,
-            Step::Write { file, spool, range, is_append } => Change::Write { file, offset: range.start, is_append, data: self.spools[&spool][range.start as usize..range.end as usize].to_vec().into() },
+            Step::Write {
+                file,
+                spool,
+                range,
+                is_append,
+            } => Change::Write {
+                file,
+                offset: range.start,
+                is_append,
+                data: self.spools[&spool][range.start as usize..range.end as usize]
+                    .to_vec()
+                    .into(),
+            },
         };
-        self.to_home.push_back((batch.steps.into_iter().map(change).collect(), batch.reached));
+        self.to_home
+            .push_back((batch.steps.into_iter().map(change).collect(), batch.reached));
     }
 
     fn apply(&mut self) -> Option<String> {
@@ -78,7 +108,11 @@ impl Pair {
         let what = match random.random_range(0..16) {
             0 | 1 => {
                 let until = random.random_range(self.replica.sent()..=self.replica.head());
-                self.send(until, random.random_range(1..100_000), random.random_ratio(1, 4));
+                self.send(
+                    until,
+                    random.random_range(1..100_000),
+                    random.random_ratio(1, 4),
+                );
                 "the host sends"
             }
             2 | 3 => return self.apply(),
@@ -95,11 +129,16 @@ impl Pair {
                 "home prefetches"
             }
             8 => {
-                std::mem::take(&mut self.lookups).into_iter().for_each(|id| self.replica.forget(id, 1));
+                std::mem::take(&mut self.lookups)
+                    .into_iter()
+                    .for_each(|id| self.replica.forget(id, 1));
                 "the kernel forgets"
             }
             9 => {
-                self.replica.clean_spools().into_iter().for_each(|(id, ..)| self.replica.evict(id));
+                self.replica
+                    .clean_spools()
+                    .into_iter()
+                    .for_each(|(id, ..)| self.replica.evict(id));
                 "spools are evicted"
             }
             _ => return None,
@@ -146,20 +185,32 @@ impl Pair {
     }
 
     fn place(&mut self, path: &Path) -> Result<Place, ()> {
-        let dir = path.parent().filter(|parent| *parent != "").map_or(Ok(NodeId::ROOT), |parent| self.find(parent, &[Kind::Directory]))?;
-        Ok(Place { dir, name: Name::new(path.file_name().unwrap().as_encoded_bytes()).unwrap() })
+        let dir = path
+            .parent()
+            .filter(|parent| *parent != "")
+            .map_or(Ok(NodeId::ROOT), |parent| {
+                self.find(parent, &[Kind::Directory])
+            })?;
+        Ok(Place {
+            dir,
+            name: Name::new(path.file_name().unwrap().as_encoded_bytes()).unwrap(),
+        })
     }
 
     fn find(&mut self, path: &Path, kinds: &[Kind]) -> Result<NodeId, ()> {
         let place = self.place(path)?;
-        let stat = self.serve(|replica| replica.lookup(place.dir, place.name.as_bytes()))?.ok_or(())?;
+        let stat = self
+            .serve(|replica| replica.lookup(place.dir, place.name.as_bytes()))?
+            .ok_or(())?;
         self.lookups.push(stat.node);
         require(kinds.contains(&stat.kind)).map(|()| stat.node)
     }
 
     fn create(&mut self, path: &Path, kind: Kind, mode: u16, target: &str) -> Result<(), ()> {
         let place = self.place(path)?;
-        let stat = self.serve(|replica| replica.create(&place, (kind, mode), target.as_bytes(), clock::now()))?;
+        let stat = self.serve(|replica| {
+            replica.create(&place, (kind, mode), target.as_bytes(), clock::now())
+        })?;
         self.lookups.push(stat.node);
         Ok(())
     }
@@ -181,14 +232,20 @@ impl Pair {
                 };
                 for index in range.start / CHUNK_BYTES..range.end.div_ceil(CHUNK_BYTES) {
                     let Some(chunk) = self.cache.get(&(version, index)) else {
-                        let mut chunk = self.at_home(|mirror| mirror.read_chunk(id, index)).map_err(drop)?;
+                        let mut chunk = self
+                            .at_home(|mirror| mirror.read_chunk(id, index))
+                            .map_err(drop)?;
                         self.deliver(usize::MAX);
                         chunk.resize(CHUNK_BYTES as usize, 0);
-                        self.cache.insert((self.replica.base(id).ok_or(())?, index), chunk);
+                        self.cache
+                            .insert((self.replica.base(id).ok_or(())?, index), chunk);
                         continue 'again;
                     };
                     let first = index * CHUNK_BYTES;
-                    data.extend(&chunk[(range.start.max(first) - first) as usize..(range.end - first).min(CHUNK_BYTES) as usize]);
+                    data.extend(
+                        &chunk[(range.start.max(first) - first) as usize
+                            ..(range.end - first).min(CHUNK_BYTES) as usize],
+                    );
                 }
             }
             return Ok(data);
@@ -219,33 +276,76 @@ impl Pair {
             Call::Write(path, offset, data) => {
                 let id = self.find(path, &[Kind::File])?;
                 let (spool, size) = self.replica.begin_write(id).map_err(drop)?;
-                let (spool, start) = (self.spools.entry(spool).or_default(), offset.unwrap_or(size) as usize);
+                let (spool, start) = (
+                    self.spools.entry(spool).or_default(),
+                    offset.unwrap_or(size) as usize,
+                );
                 spool.resize(spool.len().max(start + data.0.len()), 0);
                 spool[start..][..data.0.len()].copy_from_slice(&data.0);
-                self.replica.end_write(id, start as u64..(start + data.0.len()) as u64, offset.is_none(), clock::now()).unwrap();
+                self.replica
+                    .end_write(
+                        id,
+                        start as u64..(start + data.0.len()) as u64,
+                        offset.is_none(),
+                        clock::now(),
+                    )
+                    .unwrap();
             }
-            Call::Truncate(path, size) => self.set(path, &[Kind::File], SetAttr { size: Some(*size), ..SetAttr::default() })?,
-            Call::Mode(path, mode) => self.set(path, &[Kind::File, Kind::Directory], SetAttr { mode: Some(*mode), ..SetAttr::default() })?,
+            Call::Truncate(path, size) => self.set(
+                path,
+                &[Kind::File],
+                SetAttr {
+                    size: Some(*size),
+                    ..SetAttr::default()
+                },
+            )?,
+            Call::Mode(path, mode) => self.set(
+                path,
+                &[Kind::File, Kind::Directory],
+                SetAttr {
+                    mode: Some(*mode),
+                    ..SetAttr::default()
+                },
+            )?,
             Call::Punch(path, offset, bytes) => {
                 let id = self.find(path, &[Kind::File])?;
                 self.serve(|replica| replica.punch(id, *offset..offset + bytes, clock::now()))?;
             }
-            Call::Read(path) => return self.find(path, &[Kind::File]).and_then(|id| self.read(id)).map(|data| Some(blake3::hash(&data))),
+            Call::Read(path) => {
+                return self
+                    .find(path, &[Kind::File])
+                    .and_then(|id| self.read(id))
+                    .map(|data| Some(blake3::hash(&data)));
+            }
         }
         Ok(None)
     }
 
     fn set(&mut self, path: &Path, kinds: &[Kind], set: SetAttr) -> Result<(), ()> {
         let id = self.find(path, kinds)?;
-        self.serve(|replica| replica.set_attr(id, set, clock::now())).map(drop)
+        self.serve(|replica| replica.set_attr(id, set, clock::now()))
+            .map(drop)
     }
 
     /// Returns all paths that the job sees.
     fn walk(&mut self) -> Vec<(PathBuf, NodeId)> {
         let (mut all, mut directories) = (Vec::new(), vec![(PathBuf::new(), NodeId::ROOT)]);
         while let Some((path, dir)) = directories.pop() {
-            let entries = self.serve(|replica| Ok(Vec::from_iter(replica.list(dir, 0)?.map(|(_, name, id)| (path.join(name.as_os_str()), id))))).unwrap();
-            directories.extend(entries.iter().filter(|(_, id)| self.replica.attr(*id).unwrap().kind == Kind::Directory).cloned());
+            let entries = self
+                .serve(|replica| {
+                    Ok(Vec::from_iter(
+                        replica
+                            .list(dir, 0)?
+                            .map(|(_, name, id)| (path.join(name.as_os_str()), id)),
+                    ))
+                })
+                .unwrap();
+            directories.extend(
+                entries
+                    .iter()
+                    .filter(|(_, id)| self.replica.attr(*id).unwrap().kind == Kind::Directory)
+                    .cloned(),
+            );
             assert!(all.len() < 10_000, "a directory is below itself");
             all.extend(entries);
         }
@@ -259,7 +359,11 @@ impl Pair {
             let (kind, links, content) = match attr.kind {
                 Kind::Directory => (libc::S_IFDIR, 0, Vec::new()),
                 Kind::Symlink => (libc::S_IFLNK, attr.nlink, attr.target.to_vec()),
-                _ => (libc::S_IFREG, attr.nlink, self.read(id).unwrap_or_else(|()| b"unreadable".to_vec())),
+                _ => (
+                    libc::S_IFREG,
+                    attr.nlink,
+                    self.read(id).unwrap_or_else(|()| b"unreadable".to_vec()),
+                ),
             };
             (path, (kind | u32::from(attr.mode), links.into(), content))
         };
@@ -268,8 +372,15 @@ impl Pair {
 
     pub(super) fn assert_times_are_at_home(&mut self, history: &[String]) {
         for (path, id) in self.walk() {
-            let (meta, mtime) = (std::fs::symlink_metadata(self.home.join(&path)).unwrap(), self.replica.attr(id).unwrap().mtime);
-            assert_eq!((meta.mtime(), meta.mtime_nsec()), (mtime.seconds, mtime.nanos.into()), "{path:?} after {history:#?}");
+            let (meta, mtime) = (
+                std::fs::symlink_metadata(self.home.join(&path)).unwrap(),
+                self.replica.attr(id).unwrap().mtime,
+            );
+            assert_eq!(
+                (meta.mtime(), meta.mtime_nsec()),
+                (mtime.seconds, mtime.nanos.into()),
+                "{path:?} after {history:#?}"
+            );
         }
     }
 }

@@ -224,7 +224,7 @@ impl Jobs {
                 &Vec::from_iter(of_job.iter().map(AsFd::as_fd)),
             );
             drop((spec, of_job));
-            // A leader that is killed takes its job along, as at the container's end.
+            // The leader has been killed, as at the container's end.
             let killed = || {
                 Ok(Exit {
                     status: libc::SIGKILL,

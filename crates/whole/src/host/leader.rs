@@ -112,7 +112,6 @@ impl Leader {
             Side::Parent(pid) => pid,
             Side::Child => {
                 enter_group(0);
-                nix::sys::prctl::set_pdeathsig(nix::sys::signal::SIGKILL)?;
                 pty.inspect(|pty| pty.give_to(getpgrp()));
                 process::exit_now(command::execute(spec, files))
             }

@@ -90,7 +90,8 @@ impl Mirror {
             return false;
         };
         let is_removal = matches!(change, Change::Remove { .. }) && self.nodes.contains_key(&id);
-        let follows = damaged.contains(&id) && !is_removal || places.iter().any(|place| damaged.contains(&place.dir));
+        let follows = damaged.contains(&id) && !is_removal
+            || places.iter().any(|place| damaged.contains(&place.dir));
         if follows {
             self.leave_out(change, id, &places);
         }
@@ -99,11 +100,19 @@ impl Mirror {
 
     /// Records that a change of file `id` and of these `places` has not been made.
     fn leave_out(&mut self, change: &Change, id: NodeId, places: &[&Place]) {
-        if matches!(change, Change::Create { .. } | Change::Truncate { .. } | Change::Write { .. } | Change::Punch { .. }) {
+        if matches!(
+            change,
+            Change::Create { .. }
+                | Change::Truncate { .. }
+                | Change::Write { .. }
+                | Change::Punch { .. }
+        ) {
             self.conflicts.damaged.insert(id);
         }
         self.conflicts.failed.insert(id);
-        self.conflicts.failed_places.extend(places.iter().copied().cloned());
+        self.conflicts
+            .failed_places
+            .extend(places.iter().copied().cloned());
     }
 
     pub(super) fn fail(&mut self, change: &Change, errno: Errno) {
@@ -134,7 +143,11 @@ impl Mirror {
                 .filter_map(|place| self.entry(place).flatten()),
         );
         for id in failed.union(&named).copied() {
-            match self.nodes.get_mut(&id).filter(|known| !known.names.is_empty()) {
+            match self
+                .nodes
+                .get_mut(&id)
+                .filter(|known| !known.names.is_empty())
+            {
                 Some(known) => known.epoch = known.epoch.wrapping_add(1),
                 None => self.updates.push(Update::Gone(vec![id])),
             }
