@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds Homenode, runs a parallel build on a second node of this machine, and moves a running program.
+# Builds Homenode, runs a build on a second node of this machine in both ways, and moves a running program.
 # Needs Rust 1.95, gcc, the C library's headers and make. Installs the last three as root on Debian, and names what is
 # missing otherwise.
 set -eu
@@ -42,6 +42,12 @@ echo "
 == Building $(ls ./*.c | wc -l) C programs in parallel. Node 1 is home. Node 2 is made for this command, and stands for your server.
 == It has the same cores, so it saves no time here; --spare-home sends the compilers there all the same."
 show mosexec --embedded 2 --spare-home -j -v --report make -s
+
+echo '
+== The same build as a whole job: all of it runs on node 2, in a container that has the files of node 1.'
+if mosexec --embedded 2 --whole --linger 1 true; then
+    show mosexec --embedded 2 --whole --linger 0 -j --report make -s -B
+fi
 
 echo '
 == Moving one of these programs while its four threads compute. It checks its memory, its locks and its pid.'

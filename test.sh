@@ -86,6 +86,10 @@ if ! said=$("$PWD/tests/runner/isolated" unshare --map-root-user --mount --pid -
     echo "most tests need namespaces, which cannot be made here (in Docker: --privileged): $said"
     HOMENODE_LACKS="namespaces $HOMENODE_LACKS"
 fi
+if ! [ -c /dev/fuse ] || ! (: < /dev/fuse) 2> /dev/null; then
+    echo 'the tests of --whole need /dev/fuse (in Docker: --device /dev/fuse)'
+    HOMENODE_LACKS="fuse $HOMENODE_LACKS"
+fi
 [ "${CI:-}" != true ] || [ -z "$HOMENODE_LACKS" ] || fail "with CI=true all tests have to run, but this machine lacks: $HOMENODE_LACKS"
 if ! cargo nextest --version > /dev/null 2>&1; then
     echo 'installing cargo-nextest with cargo (some minutes)'

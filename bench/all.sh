@@ -2,11 +2,11 @@
 # Measures the figures of docs/reference/performance.md, and further builds against home alone.
 # Needs root, two cores, an idle machine and about three hours.
 #
-#   all.sh [SECTION]...    census width server processors real alone two home guest calls options moves
+#   all.sh [SECTION]...    whole census width server processors real alone two home guest calls options moves
 set -euo pipefail
 cd "$(dirname "$0")/.."
 fail() { printf 'all.sh: %s\n' "$*" >&2; exit 2; }
-sections=(census width server processors real alone two home guest calls options moves)
+sections=(whole census width server processors real alone two home guest calls options moves)
 [ $# -gt 0 ] || set -- "${sections[@]}"
 for section; do
     [[ " ${sections[*]} " = *" $section "* ]] || fail "there is no section $section; sections: ${sections[*]}"
@@ -40,6 +40,7 @@ section_alone() {
 }
 section_server() { run homenode-bench-real --server ripgrep --ways ideal,first,again; }
 section_processors() { run bench/processors.py target/release/mosexec; }
+section_whole() { run homenode-bench-real --whole; }
 section_width() { run homenode-bench-real --width --turns 3; }
 section_census() { run homenode-bench-real --census --turns 3 bench/census/*.sh bench/real/{linux,ripgrep}.sh; }
 section_two() { over make --unprivileged $lan $wan; }

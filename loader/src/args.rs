@@ -56,8 +56,7 @@ const NOT_FOR_WHOLE: [&str; 24] = [
 
 const EXAMPLES: &str = "\
 Examples:
-  mosexec -v --ssh bigbox ./compute   run on a machine that has sshd
-  mosexec --whole --ssh bigbox make   run the whole job there, with your files
+  mosexec --whole --ssh bigbox make   run it all on a machine that has sshd
   mosexec -j make                     use the cores of all nodes
   mosexec --embedded 2 --on 2 ls      try it on this machine, without a cluster";
 
@@ -69,7 +68,7 @@ Exit status:
 
 Environment:
   HOMENODE_SSH names a command to use instead of ssh, with its options.
-  HOMENODE_SSH_HOSTS lists hosts for -j, --best and --on where there is no cluster.
+  HOMENODE_SSH_HOSTS lists hosts for -j, --whole, --best and --on where there is no cluster.
   HOMENODE_QUIET=1 is like --quiet.
   HOMENODE_LOG=call=debug logs every forwarded system call to standard error.";
 
@@ -83,7 +82,7 @@ pub(crate) struct Args {
     #[arg(short, long, value_name = "N", require_equals = true, conflicts_with_all = ["home", "restart"])]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(JOBS_MAX)), help_heading = WHERE)]
     pub(crate) jobs: Option<Option<u32>>,
-    /// Run the whole job on one host, with this machine's files
+    /// Run the whole job on one host, with your files
     #[arg(long, conflicts_with_all = NOT_FOR_WHOLE, help_heading = WHERE)]
     pub(crate) whole: bool,
     /// How long the container of --whole waits for the next job, such as 0, 90s or 2h [default: 10m]
@@ -111,7 +110,7 @@ pub(crate) struct Args {
     pub(crate) ssh: Vec<String>,
     /// Make N private nodes here; node 1 is home
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(NODES_MAX)))]
-    #[arg(help_heading = WHERE)]
+    #[arg(help_heading = WHERE, hide_short_help = true)]
     embedded: Option<u32>,
     /// Limit the job and its hosts to this directory and the system's
     #[arg(long, conflicts_with_all = ["restart", "checkpoint"], help_heading = SAFETY)]

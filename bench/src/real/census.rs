@@ -33,6 +33,16 @@ pub(crate) fn scripts(names: &[String]) -> Result<Vec<String>> {
     Ok(paths)
 }
 
+/// Returns the path of the job with this `name`, or else the name.
+pub(crate) fn script_or_name(name: &str) -> String {
+    let path = format!("{SCRIPTS}/{name}.sh");
+    if Path::new(&path).exists() {
+        path
+    } else {
+        name.to_owned()
+    }
+}
+
 /// Returns one `figure` of a job over its turns.
 fn spread(runs: &[Measured], job: &str, way: &str, figure: fn(&Measured) -> f64) -> Option<Spread> {
     let meant = runs.iter().filter(|run| run.job == job && run.way == way);

@@ -6,6 +6,8 @@
 //! | `job.rs` | a job, which is a script in `bench/real/` |
 //! | `census.rs` | the further jobs in `bench/census/`, and their table |
 //! | `width.rs` | a laptop and a large server, and their table |
+//! | `whole.rs` | whole jobs, and their tables |
+//! | `account.rs` | where the time of each core goes |
 //! | `serial.rs` | what more cores do not speed up |
 //! | `ideal.rs` | placement at no cost: the yardstick |
 //! | `set_up.rs` | the machines, and a job's command on them |
@@ -13,6 +15,7 @@
 //! | `reported.rs` | what mosexec says about a run |
 //! | `figures.rs` | all runs, as a table and for the simulator |
 
+mod account;
 mod census;
 mod figures;
 mod ideal;
@@ -21,6 +24,7 @@ mod reported;
 mod run;
 mod serial;
 mod set_up;
+mod whole;
 mod width;
 
 use std::path::PathBuf;
@@ -47,6 +51,7 @@ struct Options {
     #[arg(default_values = ["linux", "leveldb", "ripgrep", "go", "pytest", "search"])]
     #[arg(default_values_if("server", "true", ["linux", "leveldb", "ripgrep", "go", "pytest", "search", "pool"]))]
     #[arg(default_values_if("width", "true", ["linux", "ripgrep", "pytest", "pool"]))]
+    #[arg(default_values_if("whole", "true", ["ripgrep", "linux", "pytest", "vitest", "uv", "dune", "javac", "torch", "snakemake", "pip"]))]
     jobs: Vec<String>,
     /// Sizes of clusters. Two nodes have a core each and a cable, more have a part of a core each and a switch
     #[arg(long, value_delimiter = ',', default_value = "2,8", value_parser = clap::value_parser!(u8).range(2..=64))]
@@ -65,11 +70,18 @@ struct Options {
     /// thread that serves the whole job, and the bounds that follow. Times are relative to the native CPU time
     #[arg(long, conflicts_with_all = ["nodes", "percent", "server", "census"])]
     width: bool,
-    /// The cable between two machines; with --server, --census or --width the default is 10,200
+    /// Instead, the laptop and the server of --census, under --whole. Jobs are those of bench/real and of bench/census
+    #[arg(long, conflicts_with_all = ["nodes", "percent", "server", "census", "width", "ways", "turns", "figures"])]
+    whole: bool,
+    /// With --census or --whole: record both cores with perf, and print where their time has gone
+    #[arg(long)]
+    account: bool,
+    /// The cable between two machines; with --server, --census, --whole or --width the default is 10,200
     #[arg(long, value_name = "MS,MBIT", default_value = "0.2,1000")]
     #[arg(
         default_value_if("server", "true", "10,200"),
         default_value_if("census", "true", "10,200"),
+        default_value_if("whole", "true", "10,200"),
         default_value_if("width", "true", "10,200")
     )]
     cable: Shape,
@@ -105,6 +117,9 @@ struct Options {
 
 impl Options {
     fn set_ups(&self) -> Vec<SetUp> {
+        if self.whole {
+            return Vec::new();
+        }
         if self.server {
             return vec![SetUp::Server(self.cable)];
         }
@@ -169,6 +184,11 @@ fn bench(options: &Options) -> Result<()> {
     );
     let names = match options.census {
         true => census::scripts(&options.jobs)?,
+        false if options.whole => options
+            .jobs
+            .iter()
+            .map(|name| census::script_or_name(name))
+            .collect(),
         false => options.jobs.clone(),
     };
     let jobs = names.iter().map(|name| Job::prepare(name, &options.store));
@@ -176,7 +196,7 @@ fn bench(options: &Options) -> Result<()> {
     if options.prepare {
         return Ok(());
     }
-    let mut are_right = true;
+    let mut are_right = !options.whole || whole::measure(&jobs, options.cable, options)?;
     let mut figures = Figures::open(options.figures.as_deref())?;
     for set_up in options.set_ups() {
         println!("{}", set_up.describe());

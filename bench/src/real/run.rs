@@ -17,8 +17,8 @@ use crate::Options;
 use crate::ideal::Ideal;
 use crate::job::Job;
 use crate::reported::{compilers, proxy_seconds, round_trips};
-use crate::serial;
 use crate::set_up::SetUp;
+use crate::{account, serial};
 
 /// Time in which the load of the last run fades, and inputs get old enough to be cached.
 const SETTLE: Duration = Duration::from_secs(2);
@@ -70,13 +70,13 @@ impl Way {
 }
 
 /// What a rack has used: CPU time in seconds, and megabytes through home's interface.
-struct Usage {
-    home: f64,
+pub(crate) struct Usage {
+    pub(crate) home: f64,
     /// Zero without a cluster: the daemon of `--ssh` counts among the programs, as ssh does.
     home_daemon: f64,
     hosts: f64,
-    sent: f64,
-    received: f64,
+    pub(crate) sent: f64,
+    pub(crate) received: f64,
 }
 
 impl Usage {
@@ -108,8 +108,8 @@ impl Usage {
 /// One run.
 pub(crate) struct Run {
     way: Way,
-    seconds: f64,
-    usage: Usage,
+    pub(crate) seconds: f64,
+    pub(crate) usage: Usage,
     has_timed_out: bool,
     /// `None`: the job has failed.
     result: Option<String>,
@@ -120,6 +120,8 @@ pub(crate) struct Run {
     /// Most bytes that were in use on the server.
     server_memory: Option<u64>,
     width: Option<Width>,
+    /// Where the time of each core has gone.
+    account: String,
 }
 
 impl Run {
@@ -151,26 +153,41 @@ impl Run {
             .stderr(output);
         job.call(&format!("clean; give_to {user}"))?;
         std::thread::sleep(SETTLE);
-        let (before, began) = (Usage::of(rack)?, Instant::now());
         let (mut server_memory, mut width) = (None, None);
-        let status = match set_up {
-            SetUp::Width(_) => {
-                let (status, watched) = serial::watch(rack, || command.status());
-                width = Some(watched);
-                status
-            }
-            SetUp::Server(_) | SetUp::Census(_) => {
-                let (status, peak) = with_peak_memory(rack, || command.status());
-                server_memory = peak;
-                status
-            }
-            _ => command.status(),
+        let mut measure = || {
+            let (before, began) = (Usage::of(rack)?, Instant::now());
+            let status = match set_up {
+                SetUp::Width(_) => {
+                    let (status, watched) = serial::watch(rack, || command.status());
+                    width = Some(watched);
+                    status
+                }
+                SetUp::Server(_) | SetUp::Census(_) => {
+                    let (status, peak) = with_peak_memory(rack, || command.status());
+                    server_memory = peak;
+                    status
+                }
+                _ => command.status(),
+            };
+            anyhow::Ok((
+                status.context("start the job")?,
+                began.elapsed(),
+                Usage::of(rack)?.since(&before),
+            ))
         };
-        let status = status.context("start the job")?;
+        let recording = |way: Way| job.run_file(&format!("{}.perf", way.name()));
+        let ((status, elapsed, usage), account) = match options.account {
+            true => (
+                account::record(&recording(way), measure)??,
+                account::show(&recording(way), &recording(Way::Alone))?,
+            ),
+            false => (measure()?, String::new()),
+        };
         Ok(Run {
             way,
-            seconds: began.elapsed().as_secs_f64(),
-            usage: Usage::of(rack)?.since(&before),
+            seconds: elapsed.as_secs_f64(),
+            usage,
+            account,
             has_timed_out: status.code() == Some(TIMED_OUT),
             result: job.call("result").ok().filter(|_| status.success()),
             server_memory,
@@ -258,6 +275,9 @@ impl Run {
              daemon {home_daemon:.1}; on hosts {hosts:.1}; MB from home {sent:.0}, to home {received:.0}\n",
             seconds / ideal.seconds
         );
+        self.account
+            .lines()
+            .for_each(|line| text += &format!("{:11}{line}\n", ""));
         if let Some(bytes) = self.server_memory {
             text += &format!("{:11}server's memory  {:.0} MB\n", "", bytes as f64 / 1e6);
         }

@@ -33,22 +33,24 @@ struct Watch {
     span: f64,
 }
 
+/// Runs `work`, and returns the CPU seconds of the thread that has served it most on the server. Threads must outlast it.
+pub(crate) fn busiest_on_server<T>(rack: &Rack, work: impl FnOnce() -> T) -> (T, f64) {
+    let mut watch = Watch::of(rack);
+    watch.read_times();
+    let (before, done) = (watch.threads.clone(), work());
+    watch.read_times();
+    let on_server = watch
+        .threads
+        .iter()
+        .filter(|(_, thread)| thread.name.starts_with("server"));
+    let used = on_server
+        .map(|(path, thread)| thread.cpu - before.get(path).map_or(0.0, |before| before.cpu));
+    (done, used.fold(0.0, f64::max))
+}
+
 /// Runs `work`, and watches `rack` meanwhile.
 pub(crate) fn watch<T>(rack: &Rack, work: impl FnOnce() -> T) -> (T, Width) {
-    let processes = |node| {
-        format!(
-            "/proc/{}/root/proc",
-            rack.cluster.hosts().first_process(node)
-        )
-    };
-    let mut watch = Watch {
-        nodes: [("laptop", HOME), ("server", FAR)].map(|(name, of)| (name, processes(of).into())),
-        cores: std::thread::available_parallelism().map_or(1.0, |cores| cores.get() as f64),
-        threads: BTreeMap::new(),
-        programs: BTreeMap::new(),
-        tracers: Vec::new(),
-        span: 0.0,
-    };
+    let mut watch = Watch::of(rack);
     let done = std::thread::scope(|scope| {
         let (running, ended) = mpsc::channel::<()>();
         let watch = &mut watch;
@@ -85,6 +87,24 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 impl Watch {
+    fn of(rack: &Rack) -> Watch {
+        let processes = |node| {
+            format!(
+                "/proc/{}/root/proc",
+                rack.cluster.hosts().first_process(node)
+            )
+        };
+        Watch {
+            nodes: [("laptop", HOME), ("server", FAR)]
+                .map(|(name, of)| (name, processes(of).into())),
+            cores: std::thread::available_parallelism().map_or(1.0, |cores| cores.get() as f64),
+            threads: BTreeMap::new(),
+            programs: BTreeMap::new(),
+            tracers: Vec::new(),
+            span: 0.0,
+        }
+    }
+
     /// Takes the present state for that of the seconds that have `passed`.
     fn sample(&mut self, passed: f64) {
         // This thread runs, too.

@@ -22,6 +22,8 @@ use crate::{Options, ideal};
 const UNDER_MOSEXEC: &str =
     r#"run exec mosexec --report --timeline "$TIMELINE" ${STATS:+--stats "$STATS"} $OPTIONS --"#;
 
+const AS_WHOLE: &str = "run exec mosexec --whole --report $OPTIONS --";
+
 /// Emulated machines.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum SetUp {
@@ -33,13 +35,18 @@ pub(crate) enum SetUp {
     Server(Shape),
     /// The same with like processors, and a [bare](server::strip) server.
     Census(Shape),
+    /// The same, for jobs under `--whole`.
+    Whole(Shape),
     /// A laptop and a server that share this machine's cores, and claim [more](crate::width).
     Width(Shape),
 }
 
 impl SetUp {
     pub(crate) fn is_server(self) -> bool {
-        matches!(self, SetUp::Server(_) | SetUp::Census(_) | SetUp::Width(_))
+        matches!(
+            self,
+            SetUp::Server(_) | SetUp::Census(_) | SetUp::Whole(_) | SetUp::Width(_)
+        )
     }
 
     pub(crate) fn describe(self) -> String {
@@ -47,7 +54,9 @@ impl SetUp {
             SetUp::Pair(cable) => format!("2 nodes of one core, {cable}"),
             SetUp::Rack { nodes, percent } => format!("{nodes} nodes of {percent} % of a core"),
             SetUp::Server(cable) => format!("a laptop and a server of one core each, {cable}"),
-            SetUp::Census(cable) => format!("a laptop and a bare server of one core each, {cable}"),
+            SetUp::Census(cable) | SetUp::Whole(cable) => {
+                format!("a laptop and a bare server of one core each, {cable}")
+            }
             SetUp::Width(cable) => format!(
                 "a laptop that claims {LAPTOP_CORES} cores and a server that claims {SERVER_CORES}, {cable}"
             ),
@@ -67,7 +76,9 @@ impl SetUp {
                 share: f64::from(percent) / 100.0,
                 link: Link::LOOPBACK,
             },
-            SetUp::Server(cable) | SetUp::Census(cable) => Machines::Server(cable.link()),
+            SetUp::Server(cable) | SetUp::Census(cable) | SetUp::Whole(cable) => {
+                Machines::Server(cable.link())
+            }
             SetUp::Width(cable) => Machines::Wide(cable.link()),
         }
     }
@@ -79,7 +90,10 @@ impl SetUp {
                 let cpus = (0..nodes).map(|_| Cpu::share(f64::from(percent) / 100.0));
                 Rack::start(cpus.collect::<Result<_>>()?, None)
             }
-            SetUp::Server(cable) | SetUp::Census(cable) | SetUp::Width(cable) => {
+            SetUp::Server(cable)
+            | SetUp::Census(cable)
+            | SetUp::Whole(cable)
+            | SetUp::Width(cable) => {
                 let mut cpus = two_counted_cores()?;
                 if let SetUp::Width(_) = self {
                     cpus.iter_mut().for_each(|cpu| cpu.core = None);
@@ -103,6 +117,15 @@ impl SetUp {
         match self {
             SetUp::Server(_) => on_laptop(server::command(rack, &timeout), rack, job, way, given),
             SetUp::Census(_) => in_census(server::command(rack, &timeout), rack, job, way, given),
+            SetUp::Whole(_) => {
+                let mut command = server::command(rack, &timeout);
+                add_script(&mut command, rack, job, way, AS_WHOLE)?;
+                command.env(
+                    "OPTIONS",
+                    format!("--ssh {} {}", server::NAME, given.unwrap_or_default()),
+                );
+                Ok(command)
+            }
             SetUp::Width(_) => at_width(server::command(rack, &timeout), rack, job, way, given),
             _ => in_cluster(rack.command(HOME, &timeout), rack, job, way, given),
         }
@@ -157,7 +180,7 @@ fn on_laptop(
     if way == Way::Ideal {
         command.args(["ssh", server::NAME]);
     }
-    add_script(&mut command, rack, job, way)?;
+    add_script(&mut command, rack, job, way, UNDER_MOSEXEC)?;
     let width = match way {
         Way::Wide => "-j".to_owned(),
         _ => {
@@ -185,7 +208,7 @@ fn in_census(
     way: Way,
     options: Option<&str>,
 ) -> Result<Command> {
-    add_script(&mut command, rack, job, way)?;
+    add_script(&mut command, rack, job, way, UNDER_MOSEXEC)?;
     let host = match job.defines("has_threads") {
         true => format!("--ssh {}", server::NAME),
         false => String::new(),
@@ -208,7 +231,7 @@ fn at_width(
 ) -> Result<Command> {
     server::set_processors(rack, false)?;
     command.args(["prlimit", &format!("--nofile={DESCRIPTORS}:")]);
-    add_script(&mut command, rack, job, way)?;
+    add_script(&mut command, rack, job, way, UNDER_MOSEXEC)?;
     let (laptop, cores) = (LAPTOP_CORES.to_string(), hardware::CORES);
     if way == Way::Ideal {
         let counts = [
@@ -236,11 +259,17 @@ fn at_width(
     Ok(command)
 }
 
-/// Has a `command` of the laptop's user run the job.
-fn add_script(command: &mut Command, rack: &Rack, job: &Job, way: Way) -> Result<()> {
+/// Has a `command` of the laptop's user run the job, by the code `under_mosexec` if its `way` uses that.
+fn add_script(
+    command: &mut Command,
+    rack: &Rack,
+    job: &Job,
+    way: Way,
+    under_mosexec: &str,
+) -> Result<()> {
     let script = rack.work().join("job.sh");
     let code = if way.uses_mosexec() {
-        UNDER_MOSEXEC
+        under_mosexec
     } else {
         "run"
     };

@@ -147,7 +147,10 @@ impl Store {
 
     /// Begins an entry of so many `bytes`, if there is room.
     pub fn begin(&self, bytes: u64) -> Option<Draft> {
-        let disk = nix::sys::statvfs::statvfs(&self.directory).ok()?;
+        let room = || nix::sys::statvfs::statvfs(&self.directory).ok();
+        // A cache may be deleted at any time.
+        let disk =
+            room().or_else(|| private_directory(self.directory.clone()).and_then(|_| room()))?;
         let has_room =
             disk.blocks_available().saturating_mul(disk.fragment_size()) > bytes + SPARED_BYTES;
         (has_room && bytes <= self.bytes_max / ENTRY_PART).then_some(())?;

@@ -46,6 +46,8 @@ pub fn set_up(rack: &Rack) -> Result<()> {
         mount --bind ssh /etc/ssh/ssh_config
         mkdir {PROGRAMS}; mount --bind '{programs}' {PROGRAMS}"#
     ))?;
+    // As udev makes it. Only whole jobs need it.
+    rack.sh(FAR, &format!("! [ -c /dev/fuse ] || {{ mknod -m 666 {top}/fuse c 10 229; mount --bind {top}/fuse /dev/fuse; }}"))?;
     let cores = hardware::CORES;
     rack.sh(FAR, &format!(
         "mkdir -m 755 /run/sshd

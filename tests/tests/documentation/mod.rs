@@ -93,6 +93,7 @@ macro_rules! run {
 run! {
     readme: "README.md"
     tutorial: "docs/tutorial.md"
+    whole: "docs/whole.md"
     builds: "docs/builds.md"
     test_suites: "docs/tests.md"
     python_and_r: "docs/python-and-r.md"
@@ -234,10 +235,10 @@ fn the_examples_in_the_help_run() {
     let examples = text
         .lines()
         .filter_map(|line| line.strip_prefix("  mosexec "));
-    // A comment follows each, and the program that computes would take a minute.
+    // A comment follows each, and no container is to stay.
     let examples = examples.filter_map(|line| line.split("  ").next());
     let examples: Vec<_> = examples
-        .map(|line| line.replace("./compute", "true"))
+        .map(|line| line.replace("--whole", "--whole --linger 0"))
         .collect();
     assert_eq!(examples.len(), 3, "{text}");
     for example in examples {
@@ -351,7 +352,12 @@ fn options_in_the_text_exist() {
 
 #[test]
 fn every_option_is_documented() {
-    let pages = ["docs/reference/commands.md", "docs/reference/cluster.md"].map(Page::read);
+    let pages = [
+        "docs/reference/commands.md",
+        "docs/reference/cluster.md",
+        "docs/reference/whole.md",
+    ]
+    .map(Page::read);
     let documented: BTreeSet<String> = pages
         .iter()
         .flat_map(|page| page.code())
