@@ -4,6 +4,7 @@ mod files;
 mod history;
 mod jobs;
 mod launch;
+mod libraries;
 mod tools;
 
 use std::os::fd::AsFd;
@@ -65,6 +66,8 @@ struct Deputy {
     began: Instant,
     /// Lock it before the state. Updates are queued under its lock, so they keep their order.
     mirror: Mutex<Mirror>,
+    /// The programs and libraries that the host has been told to prefetch.
+    announced: Mutex<foldhash::HashSet<PathBuf>>,
     host: Arc<Outbox<ToHost>>,
     traffic: Arc<Traffic>,
     state: Mutex<State>,
@@ -86,8 +89,9 @@ struct State {
     /// Connections that are being served.
     clients: usize,
     progress: Progress,
-    /// The host's last answer to [`ToHost::List`].
-    processes: Option<Vec<Process>>,
+    /// The host's last answer to [`ToHost::List`], and the number of its answers.
+    processes: Vec<Process>,
+    listings: u64,
     /// Problems that have come while no job ran.
     untold: Vec<String>,
     is_ending: bool,
@@ -149,6 +153,7 @@ pub fn serve(setup: &str) -> anyhow::Result<()> {
         setup,
         began: Instant::now(),
         mirror: Mutex::new(mirror),
+        announced: Mutex::default(),
         host: Outbox::start(sender)?,
         traffic,
         state: Mutex::new(State {
@@ -329,7 +334,11 @@ impl Deputy {
                 });
             }
             ToHome::Request(request) => files::answer(self, request),
-            ToHome::Fetch { node, index } => files::send_chunk(self, node, index),
+            ToHome::Fetch {
+                node,
+                index,
+                is_awaited,
+            } => files::send_chunk(self, node, index, is_awaited),
             ToHome::Used(used) => lock(&self.mirror).note_used(&used),
             ToHome::Stream(id, flow) => {
                 let stream = lock(&self.state).streams.get(&id).cloned();
@@ -346,7 +355,9 @@ impl Deputy {
             ToHome::Idle { jobs, after } => self.change(|state| state.idle = (jobs, after)),
             ToHome::Drained => lock(&self.state).has_ended = true,
             ToHome::Progress(progress) => lock(&self.state).progress = progress,
-            ToHome::Processes(processes) => self.change(|state| state.processes = Some(processes)),
+            ToHome::Processes(processes) => self.change(|state| {
+                (state.processes, state.listings) = (processes, state.listings + 1)
+            }),
         }
         Ok(())
     }

@@ -29,6 +29,7 @@ use crate::{clock, threads};
 use container::Container;
 use files::Files;
 use jobs::{Jobs, Order};
+use prefetch::Hint;
 
 /// Makes a container, and serves it until home ends it or is lost. `connect` opens a lane to home.
 ///
@@ -89,6 +90,7 @@ pub fn run(
     });
     Jobs::new(container, &files, kernel, processes, orders)?.run(&inbox);
     home.send(&ToHome::Drained);
+    files.chunks.flush();
     files.retire_spools(true);
     home.drain_to(0);
     Ok(())
@@ -133,6 +135,7 @@ fn listen(
                 ToHost::Chunk { node, index, data } => chunks::arrive(files, (node, index), data),
                 ToHost::Start { job, spec, now } => order(Order::Start(job, spec, now)),
                 ToHost::Stream(stream, flow) => order(Order::Stream(stream, flow)),
+                ToHost::Likely(node, ranges) => files.chunks.hint(Hint::Likely(node, ranges)),
                 ToHost::List => order(Order::List),
                 ToHost::End => order(Order::End),
                 ToHost::Welcome(_) => {}

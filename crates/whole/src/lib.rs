@@ -31,3 +31,6 @@ mod wire;
 pub use client::{Options, Wanted, is_within, run};
 pub use deputy::{DEPUTY, serve};
 pub use requests::{Container, Description, containers};
+
+/// A directory with more subdirectories is a collection of unrelated things, such as packages. Prefetching does not pass through it.
+const SUBDIRECTORIES_MAX: usize = 48;

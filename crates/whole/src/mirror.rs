@@ -49,12 +49,13 @@ struct Listing {
     /// `None`: the name does not exist. Only an incomplete listing has such entries.
     entries: HashMap<Name, Option<NodeId>>,
     is_complete: bool,
+    /// Whether it has been found too long to be sent unasked.
+    is_large: bool,
     watch: Option<i32>,
     /// Whether the user may rename the files of others in it, or it holds ssh's configuration: see [`replica::Ownership::Lent`].
     lends: Lends,
-    /// Requests for it, and for its subdirectories.
+    /// Requests for it.
     misses: u32,
-    misses_below: u32,
 }
 
 #[derive(Default, Clone, Copy, PartialEq, Eq)]

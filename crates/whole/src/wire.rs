@@ -71,6 +71,8 @@ pub(crate) enum ToHost {
         index: u64,
         data: Result<ByteBuf, i32>,
     },
+    /// A program is about to read these ranges of a file.
+    Likely(NodeId, Vec<std::ops::Range<u64>>),
     Start {
         job: JobId,
         spec: Box<Spec>,
@@ -92,8 +94,10 @@ pub(crate) enum ToHome {
         processor: Vec<String>,
     },
     Request(Request),
+    /// `is_awaited`: a call waits for it.
     Fetch {
         node: NodeId,
+        is_awaited: bool,
         index: u64,
     },
     /// See [`replica::Replica::take_used`].

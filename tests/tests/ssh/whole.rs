@@ -40,3 +40,16 @@ fn a_host_that_cannot_serve_is_passed_over_or_named() {
     assert_eq!(said.ok(), "run\nnote  h2 can\nok    h3 can\n");
     site.await_nothing_left(&[1, 2, 3]);
 }
+
+#[test]
+fn a_job_gets_a_new_container_if_the_host_has_rebooted() {
+    let Some(mut site) = Site::of(1) else { return };
+    site.sh(1, "mosexec --whole --ssh h2 true");
+    site.network.power_off(2);
+    site.network.power_on(2);
+    site.start_sshd(2, false);
+    assert_eq!(
+        site.sh(1, "sleep 2; mosexec --whole --ssh h2 --linger 0 echo again"),
+        "again\n"
+    );
+}

@@ -12,7 +12,7 @@ use protocol::{Receiver, Sender};
 use replica::{NodeId, Request};
 use sys::thread::lock;
 
-use super::{Deputy, Setup};
+use super::{Deputy, Setup, libraries};
 use crate::mirror::Mirror;
 use crate::threads;
 use crate::wire::{self, Batch, ToHost, Welcome};
@@ -51,17 +51,33 @@ pub(super) fn answer(deputy: &Deputy, request: Request) {
     deputy.host.send(&ToHost::Answered(request));
 }
 
-pub(super) fn send_chunk(deputy: &Deputy, node: NodeId, index: u64) {
+pub(super) fn send_chunk(deputy: &Deputy, node: NodeId, index: u64, is_awaited: bool) {
     deputy.host.drain_to(QUEUED_BYTES_MAX);
-    let read = |mirror: &mut Mirror| {
-        mirror
-            .read_chunk(node, index)
-            .map(Into::into)
-            .map_err(|errno| errno.raw_os_error())
+    let send = |data: rustix::io::Result<Vec<u8>>| {
+        let is_program = index == 0 && data.as_ref().is_ok_and(|data| libraries::is_program(data));
+        let data = data.map(Into::into).map_err(|errno| errno.raw_os_error());
+        deputy.host.send(&ToHost::Chunk { node, index, data });
+        is_program
     };
-    deputy.with_mirror_then(read, |data| {
-        deputy.host.send(&ToHost::Chunk { node, index, data })
-    });
+    let read = |mirror: &mut Mirror| {
+        if is_awaited && index == 0 {
+            mirror.plan_prefetch(node);
+        }
+        mirror.read_chunk(node, index)
+    };
+    if deputy.with_mirror_then(read, send) && is_awaited {
+        announce_libraries(deputy, node);
+    }
+}
+
+/// Tells the host what the start of a program reads.
+fn announce_libraries(deputy: &Deputy, program: NodeId) {
+    let path = lock(&deputy.mirror).path(program);
+    let files = libraries::closure(path, &mut lock(&deputy.announced));
+    for (path, ranges) in files {
+        let tell = |id: Option<NodeId>| id.map(|id| deputy.host.send(&ToHost::Likely(id, ranges)));
+        deputy.with_mirror_then(|mirror| mirror.list_along(&path), tell);
+    }
 }
 
 /// Sends a listing that the host is likely to need. Returns `false` if there is none.

@@ -24,6 +24,9 @@ use crate::{clock, local};
 
 /// How long a client may take to make its request.
 const REQUEST_WITHIN: Duration = Duration::from_secs(60);
+/// How long after a job its host is taken to be there, and how long it may take to answer afterwards.
+const TRUSTED_FOR: Duration = Duration::from_secs(2);
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 const PROGRESS_EVERY: Duration = Duration::from_millis(500);
 /// Most unfinished files that are named.
 const NAMED_MAX: usize = 20;
@@ -53,7 +56,9 @@ pub(super) fn serve(deputy: &Arc<Deputy>, socket: UnixStream) -> io::Result<()> 
     socket.set_read_timeout(Some(REQUEST_WITHIN))?;
     loop {
         match local::receive(&socket)? {
-            (Request::View, _) => local::send(&socket, &View::own(), &[])?,
+            (Request::View, _) => {
+                check_host(deputy).and_then(|()| local::send(&socket, &View::own(), &[]))?
+            }
             (Request::Describe, _) => return local::send(&socket, &describe(deputy), &[]),
             (Request::End, _) => {
                 deputy.change(|state| state.is_ending = true);
@@ -65,6 +70,31 @@ pub(super) fn serve(deputy: &Arc<Deputy>, socket: UnixStream) -> io::Result<()> 
             }
         }
     }
+}
+
+/// Gives an idle container up if its host does not answer, as after a reboot. The job then gets a new one, instead of ending with it.
+fn check_host(deputy: &Deputy) -> io::Result<()> {
+    let state = lock(&deputy.state);
+    let (is_doubtful, answers) = (
+        state
+            .idle_since
+            .is_some_and(|since| since.elapsed() > TRUSTED_FOR),
+        state.listings,
+    );
+    drop(state);
+    if is_doubtful {
+        deputy.host.send(&ToHost::List);
+        let state = deputy.wait_within(ANSWER_WITHIN, |state| state.listings > answers);
+        let is_silent = state.listings == answers && state.is_idle();
+        drop(state);
+        if is_silent {
+            deputy.lose("it does not answer".to_owned());
+        }
+    }
+    lock(&deputy.state)
+        .lost
+        .as_ref()
+        .map_or(Ok(()), |_| Err(io::ErrorKind::NotConnected.into()))
 }
 
 fn describe(deputy: &Deputy) -> Description {
@@ -130,7 +160,7 @@ fn run(
     for some in remembered.chunks(16) {
         deputy.with_mirror(|mirror| {
             some.iter()
-                .for_each(|directory| mirror.list_along(directory))
+                .for_each(|directory| _ = mirror.list_along(directory))
         });
     }
     let running = Running {
@@ -172,7 +202,7 @@ fn start(
         mirror.validate(lock(&deputy.state).jobs.is_empty());
         likely
             .iter()
-            .for_each(|directory| mirror.list_along(directory));
+            .for_each(|directory| _ = mirror.list_along(directory));
     };
     // Under the mirror's lock, so that the host gets jobs in the order of their ids.
     deputy.with_mirror_then(validate, |()| {
@@ -211,6 +241,7 @@ fn start(
             .zip(files)
             .map(relay)
             .collect::<io::Result<Vec<_>>>()?;
+        state.streams.retain(|_, stream| !stream.has_ended());
         state
             .streams
             .extend((0..).map(|index| (id, index)).zip(streams.iter().cloned()));

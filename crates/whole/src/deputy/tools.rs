@@ -76,13 +76,12 @@ fn talk(deputy: &Deputy, tool: &UnixStream) -> anyhow::Result<()> {
 }
 
 fn list(deputy: &Deputy) -> Listing {
-    lock(&deputy.state).processes = None;
+    let answers = lock(&deputy.state).listings;
     deputy.host.send(&ToHost::List);
     let processes = deputy
-        .wait_within(LIST_WITHIN, |state| state.processes.is_some())
+        .wait_within(LIST_WITHIN, |state| state.listings > answers)
         .processes
-        .take()
-        .unwrap_or_default();
+        .clone();
     let cut = |text: &str| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
     let describe = |process: &Process| job::Process {
         pid: process.pid,

@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::io::Read;
 use std::ops::Range;
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Condvar, Mutex, mpsc};
 use std::time::Instant;
 
 use foldhash::HashMap;
@@ -18,8 +19,10 @@ use super::prefetch::Hint;
 use crate::window::Window;
 use crate::wire::{self, ToHome};
 
-/// The latest chunks stay in memory, up to so many bytes: the cache may be full or turned off.
-const RECENT_BYTES: usize = 16 << 20;
+/// The latest chunks stay in memory while jobs run, up to so many bytes: the cache may be full or turned off, or not have them yet.
+const RECENT_BYTES: usize = 64 << 20;
+/// Most bytes of them that wait for an idle core, to be written into the cache.
+const UNWRITTEN_BYTES_MAX: usize = RECENT_BYTES * 3 / 4;
 /// An entry of the cache begins with so many bytes of its checksum. After a crash it may have other content.
 const CHECKSUM_BYTES: usize = 8;
 /// What a chunk counts as in the window, beyond its bytes.
@@ -30,7 +33,10 @@ pub(super) type ChunkId = (NodeId, u64);
 type Key = [u8; 32];
 
 pub(super) struct Chunks {
-    store: Option<Store>,
+    store: Option<Arc<Store>>,
+    /// To the thread that writes into the cache, and the bytes that wait for it.
+    writer: Option<mpsc::Sender<Write>>,
+    unwritten_bytes: Arc<AtomicUsize>,
     /// Of home.
     identity: [u8; 32],
     pub(super) fetches: Mutex<Fetches>,
@@ -50,10 +56,24 @@ pub(super) struct Fetches {
     is_lost: bool,
 }
 
+enum Write {
+    Chunk(Key, Arc<[u8]>),
+    /// It is dropped when all before it are written.
+    Mark(#[expect(dead_code, reason = "only its end counts")] mpsc::Sender<()>),
+}
+
+fn put(store: &Store, key: &Key, data: &[u8]) {
+    store.put(key, &[&checksum(key, data), data].concat());
+}
+
 struct Fetch {
     since: Instant,
     bytes: u64,
     calls: Vec<Parked>,
+}
+
+fn weight(data: &Arc<[u8]>) -> usize {
+    data.len() + OVERHEAD_BYTES as usize
 }
 
 fn checksum(key: &Key, data: &[u8]) -> [u8; CHECKSUM_BYTES] {
@@ -69,12 +89,58 @@ impl Chunks {
         let store = storage
             .directory
             .clone()
-            .and_then(|directory| Store::open(directory, storage.bytes_max));
+            .and_then(|directory| Store::open(directory, storage.bytes_max))
+            .map(Arc::new);
+        let unwritten_bytes = Arc::<AtomicUsize>::default();
+        let start = |store: Arc<Store>| {
+            let ((writer, writes), unwritten_bytes) =
+                (mpsc::channel(), Arc::clone(&unwritten_bytes));
+            let write = move || {
+                // At its own priority it would only take a part of a core from the job.
+                let _ = sys::priority::lower(19);
+                for write in writes {
+                    if let Write::Chunk(key, data) = write {
+                        put(&store, &key, &data);
+                        unwritten_bytes.fetch_sub(weight(&data), Relaxed);
+                    }
+                }
+            };
+            crate::threads::spawn("cache", write).ok().map(|()| writer)
+        };
         Chunks {
+            writer: store.clone().and_then(start),
             store,
+            unwritten_bytes,
             identity,
             fetches: Mutex::default(),
             prefetch_due: Condvar::new(),
+        }
+    }
+
+    /// Waits until the cache has all chunks, and frees their memory.
+    pub(super) fn flush(&self) {
+        let (mark, written) = mpsc::channel();
+        // The channel ends when the mark is dropped.
+        let _ = self
+            .writer
+            .as_ref()
+            .map(|writer| writer.send(Write::Mark(mark)).map(|()| written.recv()));
+        let mut fetches = lock(&self.fetches);
+        (fetches.recent, fetches.ages, fetches.recent_bytes) = Default::default();
+    }
+
+    fn store_later(&self, key: Key, data: &Arc<[u8]>) {
+        match self
+            .writer
+            .as_ref()
+            .filter(|_| self.unwritten_bytes.load(Relaxed) < UNWRITTEN_BYTES_MAX)
+        {
+            Some(writer) => {
+                self.unwritten_bytes.fetch_add(weight(data), Relaxed);
+                // The thread lasts as long as this sender.
+                let _ = writer.send(Write::Chunk(key, Arc::clone(data)));
+            }
+            None => self.store.iter().for_each(|store| put(store, &key, data)),
         }
     }
 
@@ -141,10 +207,9 @@ impl Chunks {
 
     /// Adds a chunk to the cache.
     pub(super) fn store(&self, version: &Version, index: u64, data: &[u8]) {
-        if let Some(store) = &self.store {
-            let key = self.key(version, index);
-            store.put(&key, &[&checksum(&key, data), data].concat());
-        }
+        self.store
+            .iter()
+            .for_each(|store| put(store, &self.key(version, index), data));
     }
 
     /// Whether a chunk is in the cache.
@@ -184,6 +249,7 @@ impl Fetches {
         files: &Files,
         (node, index): ChunkId,
         version: &Version,
+        is_awaited: bool,
     ) -> (&mut Vec<Parked>, bool) {
         let mut is_new = false;
         let fetch = self.under_way.entry((node, index)).or_insert_with(|| {
@@ -194,7 +260,11 @@ impl Fetches {
                     .min(CHUNK_BYTES);
             is_new = true;
             self.window.begin(bytes);
-            files.home.send(&ToHome::Fetch { node, index });
+            files.home.send(&ToHome::Fetch {
+                node,
+                index,
+                is_awaited,
+            });
             Fetch {
                 since: Instant::now(),
                 bytes,
@@ -205,7 +275,6 @@ impl Fetches {
     }
 
     fn remember(&mut self, key: Key, data: &Arc<[u8]>) {
-        let weight = |data: &Arc<[u8]>| data.len() + OVERHEAD_BYTES as usize;
         if self.recent.contains_key(&key) {
             return;
         }
@@ -248,8 +317,8 @@ pub(super) fn read(
         }
         missing
             .iter()
-            .for_each(|(version, index)| _ = fetches.begin(files, (id, *index), version));
-        let (calls, is_new) = fetches.begin(files, (id, last), &version);
+            .for_each(|(version, index)| _ = fetches.begin(files, (id, *index), version, true));
+        let (calls, is_new) = fetches.begin(files, (id, last), &version, true);
         calls.push(files.park(move |files, answer| match answer {
             Ok(()) => read(files, id, range, done),
             Err(errno) => done(Err(errno)),
@@ -277,5 +346,9 @@ pub(super) fn arrive(files: &Arc<Files>, (id, index): ChunkId, data: Result<Byte
     files.chunks.prefetch_due.notify_one();
     let answer = chunk.as_ref().map(drop).map_err(|errno| *errno);
     fetch.calls.into_iter().for_each(|call| call(files, answer));
-    known.inspect(|(version, data)| files.chunks.store(version, index, data));
+    known.inspect(|(version, data)| {
+        files
+            .chunks
+            .store_later(files.chunks.key(version, index), data)
+    });
 }

@@ -165,6 +165,9 @@ impl Jobs {
     fn report_idle(&mut self) {
         self.files.with(|state| state.is_busy = false);
         self.streams.retain(|_, stream| !stream.has_ended());
+        let files = Arc::clone(&self.files);
+        // Without the thread the memory stays in use.
+        let _ = threads::spawn("flush", move || files.chunks.flush());
         upload::report_used(&self.files);
         self.files.home.send(&ToHome::Idle {
             jobs: self.received,
@@ -193,6 +196,7 @@ impl Jobs {
             .map(|channel| Ok((channel, ends(channel)?)))
             .collect::<io::Result<Vec<_>>>()
             .context("make the job's pipes")?;
+        self.streams.retain(|_, stream| !stream.has_ended());
         let (mut streams, mut of_job) = (Vec::new(), Vec::new());
         for (index, (channel, (ours, theirs))) in (0..).zip(channels) {
             let side = HostSide {

@@ -9,12 +9,16 @@ use rustix::fs::{Mode, OFlags, RawDir};
 use rustix::io::{Errno, Result};
 
 use super::{Mirror, is_of_container};
+use crate::SUBDIRECTORIES_MAX;
 
 /// Entries that home examines in about the time of a round trip over Wi-Fi. A lookup gets the whole listing if that is no longer than
 /// so many for each request that its directory has had.
 const ENTRIES_PER_MISS: usize = 2048;
-/// Entries of subdirectories that follow each answer.
-const ENTRIES_BELOW: usize = 512;
+/// Directories above a miss whose trees are prefetched, and most such walks that wait.
+const LEVELS: usize = 4;
+const WALKS_MAX: usize = 16;
+/// A directory is a collection of unrelated things if its path has at most so many components, as `/usr/lib` has.
+const SHALLOW_COMPONENTS: usize = 3;
 /// Most bytes of one update, roughly, and what an entry counts as apart from its texts.
 const UPDATE_BYTES: usize = 256 << 10;
 const ENTRY_BYTES: usize = 128;
@@ -23,6 +27,9 @@ const LINKS_MAX: u32 = 40;
 
 /// A breadth-first walk that lists directories until its budget of entries is used up.
 struct Walk {
+    top: NodeId,
+    /// Whether it goes below the subdirectories of its top.
+    is_deep: bool,
     queue: VecDeque<NodeId>,
     budget: usize,
 }
@@ -142,61 +149,54 @@ impl Mirror {
         Ok(Some(count))
     }
 
-    /// Sends the listings along an absolute path, and of the directory that it leads to.
-    pub(crate) fn list_along(&mut self, path: &Path) {
-        let (mut dir, mut links) = (NodeId::ROOT, 0);
+    /// Sends the listings along an absolute path, and of the directory that it leads to. Returns the file that it leads to.
+    pub(crate) fn list_along(&mut self, path: &Path) -> Option<NodeId> {
+        let (mut at, mut links) = (NodeId::ROOT, 0);
         let mut rest = Vec::from_iter(
             path.components()
                 .rev()
                 .map(|part| part.as_os_str().to_owned()),
         );
         loop {
-            if self.listing(dir).is_ok_and(|listing| !listing.is_complete) {
+            if self
+                .listing(at)
+                .is_ok_and(|listing| !listing.is_complete && !listing.is_large)
+            {
                 // The replica asks for what is missing, and learns the error then.
-                let _ = self.list(dir, 2 * ENTRIES_PER_MISS);
+                let is_large = self.list(at, 2 * ENTRIES_PER_MISS) == Ok(None);
+                self.listing_mut(at).ok()?.is_large = is_large;
             }
-            let Some(part) = rest.pop() else { return };
-            let name = match Path::new(&part).components().next() {
-                Some(Component::Normal(name)) => Name::new(name.as_encoded_bytes()),
-                Some(Component::CurDir) => continue,
-                Some(Component::ParentDir) => {
-                    dir = self.place(dir).map_or(NodeId::ROOT, |place| place.dir);
-                    continue;
-                }
-                _ => {
-                    dir = NodeId::ROOT;
-                    continue;
+            let Some(part) = rest.pop() else {
+                return Some(at);
+            };
+            at = match Path::new(&part).components().next()? {
+                Component::CurDir => at,
+                Component::ParentDir => self.place(at).map_or(NodeId::ROOT, |place| place.dir),
+                Component::RootDir | Component::Prefix(_) => NodeId::ROOT,
+                Component::Normal(name) => {
+                    let place = Some(Place {
+                        dir: at,
+                        name: Name::new(name.as_encoded_bytes())?,
+                    })
+                    .filter(|place| !is_of_container(place))?;
+                    let id = self.entry(&place).or_else(|| self.observe(&place).ok())??;
+                    if self.known(id).ok()?.identity.kind != Kind::Symlink {
+                        id
+                    } else {
+                        let target = std::fs::read_link(self.path(id))
+                            .ok()
+                            .filter(|_| links < LINKS_MAX)?;
+                        rest.extend(
+                            target
+                                .components()
+                                .rev()
+                                .map(|part| part.as_os_str().to_owned()),
+                        );
+                        links += 1;
+                        at
+                    }
                 }
             };
-            let Some(place) = name
-                .map(|name| Place { dir, name })
-                .filter(|place| !is_of_container(place))
-            else {
-                return;
-            };
-            let Some(id) = self
-                .entry(&place)
-                .or_else(|| self.observe(&place).ok())
-                .flatten()
-            else {
-                return;
-            };
-            match self.known(id).map(|known| known.identity.kind) {
-                Ok(Kind::Directory) => dir = id,
-                Ok(Kind::Symlink) if links < LINKS_MAX => {
-                    let Ok(target) = std::fs::read_link(self.path(id)) else {
-                        return;
-                    };
-                    rest.extend(
-                        target
-                            .components()
-                            .rev()
-                            .map(|part| part.as_os_str().to_owned()),
-                    );
-                    links += 1;
-                }
-                _ => return,
-            }
         }
     }
 
@@ -214,26 +214,39 @@ impl Mirror {
         paths
     }
 
-    /// A job that has needed a directory mostly needs some below it. One that has needed several of a directory's subdirectories
-    /// mostly needs more of them: each such miss buys as many entries as it has cost.
-    fn plan_prefetch(&mut self, dir: NodeId) {
+    /// A job that has waited for a file or a directory mostly needs the trees around it next, the nearest first. Of a collection it
+    /// needs few trees, but often the top of many.
+    pub(crate) fn plan_prefetch(&mut self, id: NodeId) {
+        let above =
+            std::iter::successors(Some(id), |id| self.place(*id).ok().map(|place| place.dir));
+        let mut walks = Vec::new();
+        for dir in above.filter(|id| self.listing(*id).is_ok()).take(LEVELS) {
+            let is_shallow = self.path(dir).components().count() <= SHALLOW_COMPONENTS;
+            let is_collection = is_shallow || self.subdirectories(dir).len() > SUBDIRECTORIES_MAX;
+            let budget = if is_shallow {
+                ENTRIES_PER_MISS / 4
+            } else {
+                ENTRIES_PER_MISS
+            };
+            if !is_shallow || dir == id {
+                walks.push(Walk {
+                    top: dir,
+                    queue: [dir].into(),
+                    budget,
+                    is_deep: !is_collection,
+                });
+            }
+            if is_collection {
+                break;
+            }
+        }
         self.prefetch
             .0
-            .drain(..self.prefetch.0.len().saturating_sub(16));
-        if let Ok(place) = self.place(dir)
-            && let Ok(parent) = self.listing_mut(place.dir)
-        {
-            parent.misses_below += 1;
-            let budget = ENTRIES_PER_MISS * (parent.misses_below as usize - 1).min(4);
-            self.prefetch.0.push(Walk {
-                queue: [place.dir].into(),
-                budget,
-            });
-        }
-        self.prefetch.0.push(Walk {
-            queue: [dir].into(),
-            budget: ENTRIES_BELOW,
-        });
+            .retain(|old| walks.iter().all(|new| new.top != old.top));
+        self.prefetch
+            .0
+            .drain(..self.prefetch.0.len().saturating_sub(WALKS_MAX));
+        self.prefetch.0.extend(walks.into_iter().rev());
     }
 
     /// Sends one more listing that has not been asked for. Returns `false` if none is planned.
@@ -251,7 +264,16 @@ impl Mirror {
                 // Opening and watching a directory costs as much as some entries.
                 walk.budget = walk.budget.saturating_sub(listed.unwrap_or(0) + 8);
             }
-            walk.queue.extend(self.subdirectories(dir));
+            if walk.is_deep || dir == walk.top {
+                let below = self.subdirectories(dir);
+                walk.budget = walk.budget.saturating_sub(1);
+                walk.queue.extend(
+                    Some(below)
+                        .filter(|below| dir == walk.top || below.len() <= SUBDIRECTORIES_MAX)
+                        .into_iter()
+                        .flatten(),
+                );
+            }
             if is_new {
                 self.prefetch.0.push(walk);
                 break;
