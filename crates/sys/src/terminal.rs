@@ -83,20 +83,16 @@ pub fn open_pair() -> io::Result<(File, File)> {
         .write(true)
         .custom_flags(flags)
         .open("/dev/ptmx")?;
-    // SAFETY: both requests read an int.
-    unsafe {
-        request(&master, libc::TIOCSPTLCK as _, 0i32).and(request(
-            &master,
-            libc::TIOCPKT as _,
-            1i32,
-        ))
-    }?;
+    // Unlock the slave, and turn packet mode on.
+    for (number, value) in [(libc::TIOCSPTLCK as _, 0i32), (libc::TIOCPKT as _, 1)] {
+        // SAFETY: both requests read an int.
+        unsafe { request(&master, number, value) }?;
+    }
     let slave = open_slave(&master)?;
     Ok((master, slave))
 }
 
-/// Opens the slave of a pseudoterminal.
-pub fn open_slave(master: &File) -> io::Result<File> {
+fn open_slave(master: &File) -> io::Result<File> {
     let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC;
     // SAFETY: no pointers are passed.
     let fd = crate::check(unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER, flags) })?;

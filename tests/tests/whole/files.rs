@@ -108,3 +108,19 @@ fn a_file_that_a_lost_host_was_writing_does_not_look_finished() {
         "{said:?}"
     );
 }
+
+#[test]
+fn a_job_writes_more_than_the_host_has_room_for() {
+    let said = output(
+        r#"head -c 1000000 /dev/urandom > piece
+        cat > job <<'END'
+for name in one two; do for n in $(seq 60); do cat piece; done > $name & done; wait; cat one two | cksum
+END
+        unshare -rm sh -c "mount -t tmpfs -o size=48m none /var/tmp; $W --linger 0 sh job"; cat one two | cksum"#,
+    );
+    let (there, here) = said.split_once('\n').unwrap();
+    assert!(
+        here == format!("{there}\n") && there.ends_with(" 120000000"),
+        "{said}"
+    );
+}

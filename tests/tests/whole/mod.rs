@@ -19,7 +19,7 @@ trap 'mosctl containers --end' EXIT
 
 /// Runs a script of bash in a new directory, which is its home.
 fn run(script: &str) -> Said {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().expect("a directory");
     let mut command = Command::new("setsid");
     command
         .args(["-w", "bash", "-c", &format!("{PRELUDE}{script}")])
@@ -39,7 +39,7 @@ fn run(script: &str) -> Said {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .unwrap(),
+            .expect("bash"),
     )
 }
 

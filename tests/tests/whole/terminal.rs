@@ -48,7 +48,7 @@ fn ctrl_z_fg_and_ctrl_c_reach_the_job() {
     let said = session(
         r#"open("job", "w").write('''trap 'echo saved > state; exit 5' INT
 echo = ready; read a; echo "= $a"; while :; do sleep 0.05; done''')
-step("> ", "$W bash job\n"); step("= ready", "\x1a"); step("Stopped", "echo = $?; fg\n"); step("bash job", "word\n")
+step("> ", "$W bash job\n"); step("= ready", "\x1a"); step("Stopped", ""); step("> ", "echo = $?; fg\n"); step("bash job", "word\n")
 step("= word", "\x03"); step("> ", "echo = $? $(cat state)\n")"#,
     );
     assert!(
@@ -61,7 +61,7 @@ step("= word", "\x03"); step("> ", "echo = $? $(cat state)\n")"#,
 fn a_shell_in_the_job_has_job_control_of_its_own() {
     let said = session(
         r#"step("> ", "PS1='in''ner ' $W bash --norc --noediting -i\n"); step("inner ", "sh -c 'echo = $((6 * 7)); exec sleep 1000'\n")
-step("= 42", "\x1a"); step("Stopped", "echo = $?; exec sh -c 'exit 9'\n"); step("> ", "echo = $?\n")"#,
+step("= 42", "\x1a"); step("Stopped", ""); step("inner ", "echo = $?; exec sh -c 'exit 9'\n"); step("> ", "echo = $?\n")"#,
     );
     assert!(said.contains("= 148") && said.contains("= 9"), "{said}");
 }

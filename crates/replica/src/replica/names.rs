@@ -341,9 +341,9 @@ impl Replica {
         for seq in all {
             if let Some(Entry::Change(change)) = self.log.entries.remove(&seq) {
                 for dir in directories(&change) {
-                    self.nodes
-                        .get_mut(&dir)
-                        .map(|dir| dir.edit().references -= 1);
+                    if let Some(dir) = self.nodes.get_mut(&dir) {
+                        dir.edit().references -= 1;
+                    }
                 }
             }
         }

@@ -92,9 +92,9 @@ impl Replica {
                     Entry::Change(change) => self.begin_change(change),
                     Entry::Data(id) => self.begin_data(id),
                     Entry::Times(id) => {
-                        self.nodes
-                            .get_mut(&id)
-                            .map(|node| node.edit().times_entry = None);
+                        if let Some(node) = self.nodes.get_mut(&id) {
+                            node.edit().times_entry = None;
+                        }
                         match is_open(self, id) {
                             true => _ = self.unfinished.insert(id),
                             false => self.begin_times(id),

@@ -25,9 +25,9 @@ impl Replica {
                     .nodes
                     .get_mut(&dir)
                     .and_then(|dir| dir.directory.as_mut());
-                directory
-                    .filter(|_| is_complete)
-                    .map(|directory| directory.complete());
+                if let Some(directory) = directory.filter(|_| is_complete) {
+                    directory.complete();
+                }
             }
             Update::Changed(found) => self.update_file(found),
             Update::Gone(ids) => ids.into_iter().for_each(|id| self.lose(id)),
@@ -167,11 +167,12 @@ impl Replica {
         let applied = self.log.applied;
         if let Some(node) = self.nodes.get_mut(&id)
             && !node.is_pending(applied)
-            && !self.unfinished.contains(&id)
             && node.attr.kind == attr.kind
         {
             node.edit().settled = Some(attr.version());
-            self.settled.insert(id, attr);
+            // Home has the content of an unfinished file, but not its times.
+            self.settled
+                .extend((!self.unfinished.contains(&id)).then_some((id, attr)));
         }
     }
 

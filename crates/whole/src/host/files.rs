@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex, RwLock};
 use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
@@ -29,6 +29,9 @@ const LOOK_EVERY_BYTES: u64 = 8 << 20;
 /// Repeats a call when home has answered, or fails it with an errno.
 pub(super) type Parked = Box<dyn FnOnce(&Arc<Files>, Result<(), i32>) + Send>;
 
+/// Chunks that are not here, by their versions and indices.
+type Missing = Vec<(Version, u64)>;
+
 pub(super) struct Files {
     pub(super) state: Mutex<State>,
     /// Wakes the thread that sends the log.
@@ -39,6 +42,8 @@ pub(super) struct Files {
     waits: Mutex<Waits>,
     disk: Disk,
     written_bytes: AtomicU64,
+    /// Held while room is made on the disk, and shared by each write.
+    room: RwLock<()>,
 }
 
 pub(super) struct State {
@@ -105,6 +110,7 @@ impl Files {
             waits: Mutex::default(),
             disk: Disk::open(storage.directory.as_deref())?,
             written_bytes: 0.into(),
+            room: RwLock::default(),
         })
     }
 
@@ -324,6 +330,7 @@ impl Files {
         }
         let before = self.written_bytes.fetch_add(bytes, Relaxed);
         if before % LOOK_EVERY_BYTES + bytes >= LOOK_EVERY_BYTES && self.disk.is_short() {
+            let _alone = self.room.write();
             self.await_home(|replica| replica.head());
             self.retire_spools(false);
         }
@@ -337,6 +344,7 @@ impl Files {
         data: &[u8],
     ) -> Result<(), Refusal> {
         self.make_room(data.len() as u64);
+        let _room = self.room.read();
         let (spool, size) = self.with(|state| {
             let (spool, size) = state.replica.begin_write(id)?;
             Ok((
@@ -370,7 +378,7 @@ impl Files {
         &self,
         id: NodeId,
         range: Range<u64>,
-    ) -> Result<Result<Vec<u8>, Vec<(Version, u64)>>, i32> {
+    ) -> Result<Result<Vec<u8>, Missing>, i32> {
         let state = lock(&self.state);
         let extents = state.replica.read(id, range).or(Err(libc::ESTALE))?;
         let spool = extents.iter().find_map(|extent| {

@@ -87,7 +87,6 @@ impl Mirror {
         self.close_writers();
         for id in Vec::from_iter(self.applying.changing.iter().copied()) {
             if let Ok(status) = self.restat(id)
-                && self.known(id).is_ok_and(|known| !known.is_unfinished)
                 && let Ok(found) = self.describe(id, &status)
             {
                 self.updates.push(Update::Settled(id, found.attr));
