@@ -10,7 +10,7 @@ use crate::background::STACK_BYTES;
 use crate::supervisor::Supervisor;
 
 /// Those of a shutdown and of a terminal, and those that batch systems send as a notice.
-fn ending() -> SigSet {
+pub(crate) fn ending() -> SigSet {
     use Signal::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGXCPU};
     SigSet::from_iter([SIGTERM, SIGHUP, SIGINT, SIGQUIT, SIGUSR1, SIGUSR2, SIGXCPU])
 }

@@ -6,7 +6,7 @@ use anyhow::Context;
 use protocol::messages::supervisor_setup::RuntimeSetup;
 
 use crate::home::Ways;
-use crate::nobody;
+use crate::{closing, nobody};
 
 /// Serves a container until home ends it.
 pub(crate) fn run(mut setup: RuntimeSetup, is_root: bool) -> anyhow::Result<()> {
@@ -15,5 +15,5 @@ pub(crate) fn run(mut setup: RuntimeSetup, is_root: bool) -> anyhow::Result<()> 
         (is_root && setup.hosting.is_some()).then(|| nobody::change_user(&mut setup.storage));
     let _partition = changed.transpose().context("change from root to nobody")?;
     let ways = Arc::new(Ways::of(&setup)?);
-    whole::host::run(&setup, || ways.first_lane())
+    whole::host::run(&setup, closing::ending(), || ways.first_lane())
 }

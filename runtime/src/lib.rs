@@ -53,7 +53,7 @@
 //! | | `procfs` | home's questions for `/proc/PID` |
 //! | | `dispatch` | the stages of a call |
 //! | | `tracer` | the one thread that traces all bodies |
-//! | another role | `container` | a runtime that serves whole jobs, and uses nothing of the above but the ways home |
+//! | another role | `container` | a runtime that serves whole jobs, and knows no guests |
 
 mod answers;
 mod arrival;

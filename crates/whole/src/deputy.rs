@@ -94,6 +94,8 @@ struct State {
     listings: u64,
     /// Problems that have come while no job ran.
     untold: Vec<String>,
+    /// See [`ToHome::Closing`].
+    is_closing: bool,
     is_ending: bool,
     /// Whether the host has ended the container with all changes at home.
     has_ended: bool,
@@ -114,6 +116,10 @@ impl State {
 
     fn is_idle(&self) -> bool {
         self.jobs.is_empty() && !self.has_processes() && self.applied >= self.idle.1
+    }
+
+    fn takes_jobs(&self) -> bool {
+        !self.is_closing && !self.is_ending && self.lost.is_none()
     }
 
     fn add_problems(&mut self, problems: &[String]) {
@@ -353,6 +359,7 @@ impl Deputy {
                     .map(|job| job.ending.get_or_insert(ending))
             }),
             ToHome::Idle { jobs, after } => self.change(|state| state.idle = (jobs, after)),
+            ToHome::Closing => self.change(|state| state.is_closing = true),
             ToHome::Drained => lock(&self.state).has_ended = true,
             ToHome::Progress(progress) => lock(&self.state).progress = progress,
             ToHome::Processes(processes) => self.change(|state| {
@@ -372,7 +379,7 @@ impl Deputy {
             drop(state);
             lock(&self.mirror).close_files();
             let mut state = self.wait_within(linger, |state| {
-                state.last_job != last_job || state.is_ending
+                state.last_job != last_job || state.is_ending || state.is_closing
             });
             state.idle_since = None;
             if state.last_job == last_job || state.is_ending || state.lost.is_some() {

@@ -18,6 +18,7 @@ mod upload;
 use std::sync::{Arc, mpsc};
 
 use anyhow::{Context, bail, ensure};
+use nix::sys::signal::SigSet;
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use protocol::{Kind, Lane, LaneError, Receiver, Sender};
 use sys::limits;
@@ -31,7 +32,8 @@ use files::Files;
 use jobs::{Jobs, Order};
 use prefetch::Hint;
 
-/// Makes a container, and serves it until home ends it or is lost. `connect` opens a lane to home.
+/// Makes a container, and serves it until home ends it or is lost. `connect` opens a lane to home. After one of the
+/// blocked signals `closing` the container takes no further jobs.
 ///
 /// Call it before there are threads. A process that has changed its user still needs its capabilities, which it loses here.
 ///
@@ -39,6 +41,7 @@ use prefetch::Hint;
 /// What this machine lacks, in words for the user.
 pub fn run(
     setup: &RuntimeSetup,
+    closing: SigSet,
     connect: impl Fn() -> Result<Lane, LaneError>,
 ) -> anyhow::Result<()> {
     ensure!(
@@ -73,6 +76,10 @@ pub fn run(
         },
     )?;
     prefetch::start(&files)?;
+    let outbox = Arc::clone(&home);
+    threads::spawn("closing", move || {
+        _ = closing.wait().map(|_| outbox.send(&ToHome::Closing))
+    })?;
     let (orders, inbox) = mpsc::channel();
     let listen = {
         let (files, orders) = (Arc::clone(&files), orders.clone());

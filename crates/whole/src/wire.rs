@@ -110,6 +110,8 @@ pub(crate) enum ToHome {
         jobs: JobId,
         after: Seq,
     },
+    /// The host is about to go down, and wants the container to end as soon as it is idle.
+    Closing,
     /// The container has ended, and home has applied all its changes.
     Drained,
     /// What jobs wait for, if that has changed.

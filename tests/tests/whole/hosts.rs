@@ -24,6 +24,23 @@ fn a_member_takes_whole_jobs_only_if_its_configuration_says_so() {
 }
 
 #[test]
+fn a_member_that_is_emptied_keeps_no_container() {
+    let cluster = Cluster::of(2, "[guests]\nwhole = true");
+    let whole = || {
+        cluster
+            .node(1)
+            .run("mosexec", &["--whole", "--on", "n2", "true"])
+    };
+    assert_eq!(whole().ok(), "");
+    assert_eq!(cluster.node(2).mosctl(&["drain", "--wait"]).status, 0);
+    let refused = whole();
+    assert!(
+        refused.status == 125 && refused.stderr.contains("it is drained"),
+        "{refused:?}"
+    );
+}
+
+#[test]
 fn what_cannot_apply_is_refused_by_name() {
     for (options, words) in [
         (

@@ -96,6 +96,14 @@ pub(super) fn connect(options: &Options) -> anyhow::Result<UnixStream> {
                 "there is no node {name}; nodes: {}",
                 names.join(", ")
             );
+            let drains = status
+                .nodes
+                .iter()
+                .any(|node| node.name == *name && node.state() == "drains");
+            ensure!(
+                !drains,
+                "--whole on {name}: it is drained (`mosctl undrain` there ends that)"
+            );
             on_members(options, &status, std::slice::from_ref(name))
         }
         Wanted::Usual => match &node::ssh_hosts::listed()?[..] {

@@ -92,9 +92,9 @@ fn check_host(deputy: &Deputy) -> io::Result<()> {
         }
     }
     lock(&deputy.state)
-        .lost
-        .as_ref()
-        .map_or(Ok(()), |_| Err(io::ErrorKind::NotConnected.into()))
+        .takes_jobs()
+        .then_some(())
+        .ok_or(io::ErrorKind::NotConnected.into())
 }
 
 fn describe(deputy: &Deputy) -> Description {
@@ -207,11 +207,7 @@ fn start(
     // Under the mirror's lock, so that the host gets jobs in the order of their ids.
     deputy.with_mirror_then(validate, |()| {
         let mut state = lock(&deputy.state);
-        let Some(ready) = state
-            .ready
-            .clone()
-            .filter(|_| !state.is_ending && state.lost.is_none())
-        else {
+        let Some(ready) = state.ready.clone().filter(|_| state.takes_jobs()) else {
             return Ok(None);
         };
         let id = state.last_job + 1;
