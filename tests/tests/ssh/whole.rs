@@ -53,3 +53,23 @@ fn a_job_gets_a_new_container_if_the_host_has_rebooted() {
         "again\n"
     );
 }
+
+/// Runs a command on a terminal, and prints what that shows.
+const ON_TERMINAL: &str = "python3 -c 'import pty, sys; pty.spawn(sys.argv[1:])'";
+
+#[test]
+fn a_long_wait_is_shown_in_both_directions() {
+    let Some(site) = Site::of(1) else { return };
+    site.sh(
+        1,
+        "head -c 20000000 /dev/urandom > given; mosexec --whole --ssh h2 cp /etc/passwd copy",
+    );
+    let slow = "tc qdisc add dev eth0 root tbf rate 2mbit burst 16kb latency 100ms";
+    (1..=2).for_each(|host| _ = site.sh(host, slow));
+    let job = site.spawn(1, &format!("{ON_TERMINAL} mosexec --whole --ssh h2 --linger 0 cp given copy > shown; cmp given copy"));
+    for (host, text) in [(1, "the job waits for its files"), (2, "MB are left")] {
+        site.await_text("shown", text, 1);
+        site.sh(host, "tc qdisc del dev eth0 root");
+    }
+    assert_eq!(testbed::cluster::Said::at_end_of(job).ok(), "");
+}
