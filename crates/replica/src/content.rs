@@ -96,6 +96,11 @@ impl Content {
         bytes(&self.unsent.ranges)
     }
 
+    /// Whether nothing but appends has happened since content was last sent.
+    pub(crate) fn has_only_appends(&self) -> bool {
+        !self.unsent.has_overwrites
+    }
+
     /// Returns the parts of a range that is not empty, in order.
     pub(crate) fn extents(&self, range: Range<u64>) -> Vec<Extent> {
         let mut parts = Vec::new();

@@ -11,12 +11,14 @@
 //! | `log.rs` | changes that home has not applied yet |
 //! | `replica.rs` | the tree, and queries |
 //! | `replica/names.rs`, `replica/writes.rs` | the job's changes |
+//! | `lock.rs`, `replica/locks.rs` | the locks that home holds for the job |
 //! | `replica/sending.rs`, `replica/updates.rs` | the log's way home, and home's answers |
 #![forbid(unsafe_code)]
 
 mod attr;
 mod content;
 mod directory;
+mod lock;
 mod log;
 mod messages;
 mod name;
@@ -25,6 +27,7 @@ mod replica;
 
 pub use attr::{Attr, Kind, Ownership, Time, Version, Volume, Xattrs};
 pub use content::{CHUNK_BYTES, Extent, SpoolId};
+pub use lock::{Family, Level, Lock};
 pub use log::{Batch, Step};
 pub use messages::{Change, Found, Request, Seen, Seq, Update};
 pub use name::{Name, NodeId, Place};

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use crate::attr::{Attr, Kind, Time, Volume};
+use crate::lock::Lock;
 use crate::name::{Name, NodeId, Place};
 
 /// The number of an entry of the log. The first is 1.
@@ -82,13 +83,16 @@ pub enum Update {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the arguments of the calls that are named")]
 pub enum Change {
-    /// mknod(2), mkdir(2) or symlink(2).
+    /// mknod(2), mkdir(2) or symlink(2). The file has its `locks` before its name. If it `joins`, it becomes the file that home has
+    /// made under that name meanwhile: the job has only locked it, or appended to it.
     Create {
         place: Place,
         node: NodeId,
         kind: Kind,
         mode: u16,
         target: ByteBuf,
+        locks: Vec<Lock>,
+        joins: bool,
     },
     /// link(2).
     Link { place: Place, node: NodeId },
@@ -133,6 +137,8 @@ pub enum Change {
     },
     /// fsync(2).
     Sync(NodeId),
+    /// Lowers a lock that home holds for the job.
+    Unlock { node: NodeId, lock: Lock },
     /// The replica has ignored an update of this name, because a change of it was pending. Home is to send it again.
     RefreshName(Place),
     /// The same for the attributes of a file.

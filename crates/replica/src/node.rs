@@ -3,6 +3,7 @@
 use crate::attr::{Attr, Kind, Version};
 use crate::content::Content;
 use crate::directory::Directory;
+use crate::lock::Lock;
 use crate::messages::Seq;
 use crate::name::Place;
 
@@ -24,9 +25,25 @@ pub(crate) struct Node {
     pub(crate) edits: Option<Box<Edits>>,
 }
 
+/// How home comes to have a file.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Creation {
+    #[default]
+    ByHome,
+    /// By this entry of the log.
+    Logged(Seq),
+    /// Not at all: it has never had a name, or its entries have been dropped.
+    Unlogged,
+}
+
 /// The state of a file that jobs have changed.
 #[derive(Debug, Default)]
 pub(crate) struct Edits {
+    pub(crate) creation: Creation,
+    /// The locks that home takes when it creates the file.
+    pub(crate) locks: Vec<Lock>,
+    /// Whether a lock waits until home has created the file.
+    pub(crate) is_lock_file: bool,
     pub(crate) content: Content,
     /// Writes into the spool file that have begun and not ended.
     pub(crate) writes: u32,

@@ -1,5 +1,6 @@
 //! The tree of files that a host knows, and the queries that it answers.
 
+mod locks;
 mod names;
 mod sending;
 mod updates;

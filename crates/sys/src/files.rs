@@ -111,3 +111,21 @@ fn map_extents(file: BorrowedFd<'_>, flags: u64) -> io::Result<()> {
     let done = unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FIEMAP, map.as_mut_ptr()) };
     crate::check(done).map(drop)
 }
+
+/// Returns the id by which a FUSE server knows a file of its file system: the beginning of its handle, name_to_handle_at(2).
+pub fn fuse_node(file: BorrowedFd<'_>) -> io::Result<u64> {
+    // `struct file_handle`: the room for the handle, its type, and three words.
+    let (mut handle, mut mount) = ([12u32, 0, 0, 0, 0], 0i32);
+    // SAFETY: the path ends with a NUL, `handle` has the room that it states, and `mount` is a live local.
+    crate::check(unsafe {
+        libc::syscall(
+            libc::SYS_name_to_handle_at,
+            file.as_raw_fd(),
+            c"".as_ptr(),
+            handle.as_mut_ptr(),
+            &raw mut mount,
+            libc::AT_EMPTY_PATH,
+        )
+    })?;
+    Ok(u64::from(handle[2]) << 32 | u64::from(handle[3]))
+}

@@ -24,7 +24,6 @@ pub mod inherited;
 pub mod invocation;
 pub mod lease;
 pub mod limits;
-pub mod loopback;
 pub mod maps;
 pub mod memfd;
 pub mod orphan;

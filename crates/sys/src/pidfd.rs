@@ -32,6 +32,19 @@ pub fn open(pid: i32) -> io::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(fd as i32) })
 }
 
+/// A descriptor by which [`getfd`] reaches the files of thread `tid`. Before Linux 6.9 it is that of the thread's process.
+pub fn of_thread(tid: i32) -> io::Result<OwnedFd> {
+    // SAFETY: no pointers are passed.
+    let opened = unsafe { libc::syscall(libc::SYS_pidfd_open, tid, libc::PIDFD_THREAD) };
+    match crate::check(opened) {
+        // SAFETY: the kernel has just given us this descriptor.
+        Ok(fd) => Ok(unsafe { OwnedFd::from_raw_fd(fd as i32) }),
+        Err(_) => open(tid).or_else(|error| {
+            crate::proc_text::status_number(tid, "Tgid:").map_or(Err(error), open)
+        }),
+    }
+}
+
 /// Sends `signal` to the process behind `pidfd`, which no other process can be.
 ///
 /// # Errors

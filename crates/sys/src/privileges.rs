@@ -50,6 +50,20 @@ pub fn drop_all() -> io::Result<()> {
     set(Sets::default())
 }
 
+/// Keeps every later exec from granting this capability.
+pub fn bound(number: u32) -> io::Result<()> {
+    // SAFETY: no pointers are passed.
+    let ret = unsafe { libc::prctl(libc::PR_CAPBSET_DROP, u64::from(number), 0u64, 0u64, 0u64) };
+    crate::check(ret).map(drop)
+}
+
+/// Replaces the session keyring by an empty one, session-keyring(7).
+pub fn leave_keyring() -> io::Result<()> {
+    let (join, name) = (libc::KEYCTL_JOIN_SESSION_KEYRING, std::ptr::null::<u8>());
+    // SAFETY: a null name is allowed.
+    crate::check(unsafe { libc::syscall(libc::SYS_keyctl, join, name) }).map(drop)
+}
+
 /// Lets the program of `command` run with these ids, and without capabilities.
 pub fn drop_in(command: &mut Command, ids: Ids) {
     // SAFETY: `drop_all` only makes system calls, which are async-signal-safe.

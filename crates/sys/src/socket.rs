@@ -5,7 +5,7 @@
 )]
 
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 
 /// Reads the first `WORDS` words of an option.
 pub(crate) fn option<const WORDS: usize>(
@@ -53,4 +53,16 @@ pub fn set_integer_option(socket: impl AsFd, level: i32, name: i32, value: i32) 
 /// The kernel's: it is no socket.
 pub fn low_water_mark(socket: impl AsFd) -> io::Result<u64> {
     option(socket.as_fd(), libc::SOL_SOCKET, libc::SO_RCVLOWAT).map(|[bytes]| bytes.into())
+}
+
+/// Opens the file that a Unix socket is bound to, with `O_PATH`.
+///
+/// # Errors
+/// `ENOENT`: it has none. `EPERM`: the caller lacks `CAP_NET_ADMIN` over the socket's namespace.
+pub fn bound_file(socket: impl AsFd) -> io::Result<OwnedFd> {
+    const SIOCUNIXFILE: libc::Ioctl = 0x89e0;
+    // SAFETY: the request has no argument.
+    let fd = crate::check(unsafe { libc::ioctl(socket.as_fd().as_raw_fd(), SIOCUNIXFILE) })?;
+    // SAFETY: the kernel has just given us this descriptor.
+    Ok(unsafe { OwnedFd::from_raw_fd(fd as i32) })
 }

@@ -5,6 +5,7 @@ mod history;
 mod jobs;
 mod launch;
 mod libraries;
+mod network;
 mod tools;
 
 use std::os::fd::AsFd;
@@ -26,8 +27,11 @@ use sys::thread::lock;
 use crate::mirror::Mirror;
 use crate::outbox::Outbox;
 use crate::requests::Started;
-use crate::stream::Stream;
-use crate::wire::{self, Ending, JobId, Process, Progress, StreamId, ToHome, ToHost};
+use crate::sockets::Addresses;
+use crate::stream::{self, Stream};
+use crate::wire::{
+    self, Ending, JobId, Process, Progress, Question, StreamId, Ticket, ToHome, ToHost,
+};
 use crate::{clock, threads};
 
 /// The deputy's name, and its first argument.
@@ -36,6 +40,8 @@ pub const DEPUTY: &str = "homenode-whole";
 const FIRST_LINGER: Duration = Duration::from_secs(5);
 /// How long a host may take to end an idle container. It copies what jobs have written into its cache.
 const END_WITHIN: Duration = Duration::from_secs(60);
+/// How long the peers of connections may take for their last bytes.
+const LAST_BYTES_WITHIN: Duration = Duration::from_secs(10);
 /// Most problems that wait for a job to tell them.
 const PROBLEMS_MAX: usize = 40;
 
@@ -64,6 +70,8 @@ pub(crate) enum Way {
 struct Deputy {
     setup: Setup,
     began: Instant,
+    /// Their lock comes before the mirror's.
+    twins: network::Twins,
     /// Lock it before the state. Updates are queued under its lock, so they keep their order.
     mirror: Mutex<Mirror>,
     /// The programs and libraries that the host has been told to prefetch.
@@ -81,6 +89,9 @@ struct State {
     applied: Seq,
     jobs: HashMap<JobId, Job>,
     streams: HashMap<StreamId, Arc<Stream>>,
+    /// Connections that have no stream yet.
+    connecting: usize,
+    addresses: Addresses,
     last_job: JobId,
     /// No process is left of the jobs up to this one, and their changes end with this entry.
     idle: (JobId, Seq),
@@ -158,6 +169,7 @@ pub fn serve(setup: &str) -> anyhow::Result<()> {
     let deputy = Arc::new(Deputy {
         setup,
         began: Instant::now(),
+        twins: network::Twins::new()?,
         mirror: Mutex::new(mirror),
         announced: Mutex::default(),
         host: Outbox::start(sender)?,
@@ -180,6 +192,7 @@ pub fn serve(setup: &str) -> anyhow::Result<()> {
     }
     sys::process::discard(2..3)?;
     deputy.start("watch", files::watch)?;
+    deputy.start("twins", network::serve)?;
     deputy.start("tools", tools::serve)?;
     let stop = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?);
     let stopped = Arc::clone(&stop);
@@ -294,15 +307,16 @@ impl Deputy {
 
     /// Gives the host up.
     fn lose(&self, why: String) {
+        self.twins.clear();
         let streams = self.change(|state| {
             state.lost.get_or_insert(why);
-            std::mem::take(&mut state.streams)
+            Vec::from_iter(state.streams.values().cloned())
         });
-        streams.values().for_each(|stream| stream.abandon());
+        streams.iter().for_each(|stream| stream.abandon());
     }
 
     /// Serves the control lane. Returns why it has ended.
-    fn listen(&self, mut receiver: Receiver) -> String {
+    fn listen(self: &Arc<Self>, mut receiver: Receiver) -> String {
         loop {
             while !receiver.is_ready() && files::prefetch(self) {}
             let heard = wire::receive(&mut receiver).map_err(|error| error.to_string());
@@ -316,7 +330,7 @@ impl Deputy {
         }
     }
 
-    fn hear(&self, message: ToHome) -> Result<(), String> {
+    fn hear(self: &Arc<Self>, message: ToHome) -> Result<(), String> {
         match message {
             ToHome::Ready {
                 now,
@@ -352,6 +366,8 @@ impl Deputy {
                     return Err("it has sent more output than it may".to_owned());
                 }
             }
+            ToHome::Ask(ticket, question) => self.answer(ticket, question),
+            ToHome::Network(notice) => self.twins.hear(self, notice),
             ToHome::Ended(id, ending) => self.change(|state| {
                 _ = state
                     .jobs
@@ -367,6 +383,26 @@ impl Deputy {
             }),
         }
         Ok(())
+    }
+
+    fn answer(self: &Arc<Self>, ticket: Ticket, question: Question) {
+        self.host.drain_to(files::QUEUED_BYTES_MAX);
+        let answer = match question {
+            Question::Lock(node, lock) => self
+                .with_mirror(|mirror| mirror.lock(node, lock))
+                .map(|()| None)
+                .map_err(Into::into),
+            Question::TestLock(node, wanted) => self
+                .with_mirror(|mirror| mirror.test_lock(node, wanted))
+                .map_err(Into::into),
+            Question::Bind(twin, binding) => self.twins.bind(twin, &binding).map(|()| None),
+            Question::Listen(twin) => self.twins.listen(twin).map(|()| None),
+            Question::Connect { kind, to, twin } => {
+                return network::connect(self, ticket, kind, to, twin);
+            }
+        };
+        self.host
+            .send(&ToHost::Answer(ticket, answer.map_err(network::errno)));
     }
 
     /// Returns when the container has been idle for long enough, is told to end, or is lost. No job starts afterwards.
@@ -401,6 +437,8 @@ impl Deputy {
         drop(threads::wait(&self.changed, &self.state, |state| {
             state.clients == 0
         }));
+        let streams = Vec::from_iter(lock(&self.state).streams.values().cloned());
+        stream::await_last_bytes(&streams, LAST_BYTES_WITHIN);
         // A batch that is being applied leaves no file that looks finished.
         std::mem::forget(lock(&self.mirror));
     }

@@ -1,5 +1,6 @@
 //! A host's side: the container, and the process beside it that serves its files and streams.
 
+mod calls;
 mod chunks;
 mod command;
 mod container;
@@ -8,9 +9,12 @@ mod fuse;
 mod init;
 mod jobs;
 mod leader;
+mod locks;
+mod network;
 mod prefetch;
 mod processes;
 mod pty;
+mod questions;
 mod root;
 mod spool;
 mod upload;
@@ -30,7 +34,31 @@ use crate::{clock, threads};
 use container::Container;
 use files::Files;
 use jobs::{Jobs, Order};
+use locks::Locks;
+use network::Network;
 use prefetch::Hint;
+use processes::Processes;
+use questions::Questions;
+
+/// What the container's processes get from this one.
+struct Services {
+    files: Arc<Files>,
+    processes: Arc<Processes>,
+    questions: Arc<Questions>,
+    locks: Arc<Locks>,
+    network: Arc<Network>,
+}
+
+impl Services {
+    /// Tells home of all that processes have sent and given up. Returns the last entry of their changes.
+    fn conclude(&self) -> replica::Seq {
+        self.locks.release_unused();
+        self.network.catch_up();
+        let connections = self.network.connections.all();
+        connections.iter().for_each(|stream| stream.flush());
+        self.files.barrier()
+    }
+}
 
 /// Makes a container, and serves it until home ends it or is lost. `connect` opens a lane to home. After one of the
 /// blocked signals `closing` the container takes no further jobs.
@@ -88,14 +116,30 @@ pub fn run(
     threads::spawn("from-home", listen)?;
     container.describe_home(&welcome)?;
     let log = open(wire::LOG_LANE)?.0;
-    let processes = Arc::new(container.await_root()?);
-    upload::start(&files, &processes, log)?;
+    let entered = container.await_root()?;
+    let questions = Arc::new(Questions::new(&home));
+    let services = Arc::new(Services {
+        processes: Arc::new(Processes::new(entered.proc.into())),
+        locks: Locks::start(&files, &questions)?,
+        network: Network::start(&files, &questions, entered.factory.into())
+            .context("set up the container's network")?,
+        questions,
+        files: Arc::clone(&files),
+    });
+    let own = Arc::clone(&services);
+    calls::serve(entered.calls, entered.device, move |call| {
+        match call.number() {
+            libc::SYS_flock | libc::SYS_fcntl => own.locks.serve(call),
+            _ => own.network.serve(call),
+        }
+    })?;
+    upload::start(&files, &services.processes, log)?;
     home.send(&ToHome::Ready {
         now: clock::now(),
         cores: cores(),
         processor: sys::processor::features(),
     });
-    Jobs::new(container, &files, kernel, processes, orders)?.run(&inbox);
+    Jobs::new(container, services, kernel, orders)?.run(inbox);
     home.send(&ToHome::Drained);
     files.chunks.flush();
     files.retire_spools(true);
@@ -143,6 +187,8 @@ fn listen(
                 ToHost::Start { job, spec, now } => order(Order::Start(job, spec, now)),
                 ToHost::Stream(stream, flow) => order(Order::Stream(stream, flow)),
                 ToHost::Likely(node, ranges) => files.chunks.hint(Hint::Likely(node, ranges)),
+                ToHost::Answer(ticket, answer) => order(Order::Answer(ticket, answer)),
+                ToHost::Network(news) => order(Order::Network(news)),
                 ToHost::List => order(Order::List),
                 ToHost::End => order(Order::End),
                 ToHost::Welcome(_) => {}

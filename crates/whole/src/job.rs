@@ -93,6 +93,8 @@ pub(crate) enum Channel {
     Log,
     /// It has a socket.
     Duplex,
+    /// It has made or accepted a connection.
+    Connection,
 }
 
 /// The terminal of mosexec.

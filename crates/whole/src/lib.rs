@@ -6,7 +6,7 @@
 //! | mosexec | `client` | describes the job, mirrors its terminal, passes on signals, ends as the job has |
 //! | the *deputy*, at home | `deputy`, `mirror` | one for each container: serves files and streams, and lingers |
 //! | the runtime, on the host | `host` | serves the container's root, sends the log, starts jobs |
-//! | all | `wire`, `local`, `requests`, `console`, `job`, `view` | messages |
+//! | all | `wire`, `local`, `requests`, `console`, `job`, `view`, `record`, `sockets` | messages |
 //! | both ends | `stream`, `outbox`, `window`, `clock`, `threads` | relaying and pacing |
 #![forbid(unsafe_code)]
 
@@ -21,7 +21,9 @@ mod job;
 mod local;
 mod mirror;
 mod outbox;
+mod record;
 mod requests;
+mod sockets;
 mod stream;
 mod threads;
 mod view;
@@ -34,3 +36,8 @@ pub use requests::{Container, Description, containers};
 
 /// A directory with more subdirectories is a collection of unrelated things, such as packages. Prefetching does not pass through it.
 const SUBDIRECTORIES_MAX: usize = 48;
+
+/// Returns a path that leads to an open file, for calls that take no descriptor.
+fn by_proc(fd: &impl std::os::fd::AsRawFd) -> std::path::PathBuf {
+    format!("/proc/self/fd/{}", fd.as_raw_fd()).into()
+}

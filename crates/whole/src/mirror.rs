@@ -5,7 +5,10 @@
 mod apply;
 mod conflicts;
 mod content;
+mod create;
 mod listing;
+mod locks;
+mod sockets;
 mod status;
 mod watch;
 
@@ -18,6 +21,7 @@ use replica::{Found, Kind, Name, NodeId, Place, Seq, Update};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::io::{Errno, Result};
 
+use crate::by_proc;
 use status::{Identity, Rights, Stamp, Status};
 
 /// Directories of the root that a container has for itself.
@@ -85,6 +89,7 @@ pub(crate) struct Mirror {
     readers: content::Readers,
     applying: apply::Applying,
     conflicts: conflicts::Conflicts,
+    locks: locks::Locks,
     applied: Seq,
     updates: Vec<Update>,
 }
@@ -113,6 +118,7 @@ impl Mirror {
             readers: content::Readers::default(),
             applying: apply::Applying::default(),
             conflicts: conflicts::Conflicts::default(),
+            locks: locks::Locks::default(),
             applied: 0,
             updates: Vec::new(),
         };
@@ -312,6 +318,26 @@ impl Mirror {
         Ok(fd)
     }
 
+    /// Opens a file with `O_PATH`.
+    fn locate(&mut self, id: NodeId) -> Result<OwnedFd> {
+        if id == NodeId::ROOT {
+            return self.root.try_clone().map_err(content::errno);
+        }
+        let place = self.place(id)?;
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let dir = self.open_directory(place.dir)?;
+        let fd = rustix::fs::openat(dir, place.name.as_bytes(), flags, Mode::empty())?;
+        (Status::of(&fd)?.identity == self.known(id)?.identity)
+            .then_some(fd)
+            .ok_or(Errno::STALE)
+    }
+
+    /// Opens a directory for reading.
+    fn open_listing(&mut self, dir: NodeId) -> Result<OwnedFd> {
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        rustix::fs::openat(self.open_directory(dir)?, c".", flags, Mode::empty())
+    }
+
     fn status_at(&mut self, place: &Place) -> Result<Option<Status>> {
         match Status::at(self.open_directory(place.dir)?.as_fd(), &place.name) {
             Err(Errno::NOENT) => Ok(None),
@@ -440,9 +466,4 @@ fn is_of_container(place: &Place) -> bool {
         && OWN_DIRECTORIES
             .iter()
             .any(|name| name.as_bytes() == place.name.as_bytes())
-}
-
-/// Returns a path that leads to an open file, for calls that take no descriptor.
-fn by_proc(fd: &impl std::os::fd::AsRawFd) -> PathBuf {
-    format!("/proc/self/fd/{}", fd.as_raw_fd()).into()
 }

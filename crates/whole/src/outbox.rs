@@ -64,6 +64,11 @@ impl<T: Serialize + 'static> Outbox<T> {
         self.filled.notify_one();
     }
 
+    /// Returns the bytes that wait.
+    pub(crate) fn queued_bytes(&self) -> usize {
+        lock(&self.queue).bytes
+    }
+
     /// Waits until at most so many `bytes` wait.
     pub(crate) fn drain_to(&self, bytes: usize) {
         drop(threads::wait(&self.drained, &self.queue, |queue| {

@@ -8,8 +8,9 @@ mod peek;
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsFd;
 use std::sync::{Arc, Condvar, Mutex};
+use std::time::{Duration, Instant};
 
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::poll::PollFlags;
@@ -19,9 +20,11 @@ use sys::thread::lock;
 
 use crate::job::Channel;
 use crate::threads;
-use crate::wire::Flow;
+use crate::wire::{Closing, Flow};
 
 const PIECE_BYTES: usize = 64 << 10;
+/// The same for a socket that keeps the bounds of its messages. Larger ones need a larger buffer than users get.
+const PACKET_BYTES: usize = 416 << 10;
 /// The beginning of an input that is peeked at, a page for each round trip.
 const PEEKED_BYTES: usize = 16 << 10;
 /// Most bytes that a [flush](Stream::flush) sends beyond the window: those of the largest pipe that a user can make.
@@ -50,6 +53,8 @@ pub(crate) struct Stream {
     side: Box<dyn Side>,
     end: End,
     channel: Channel,
+    /// Most bytes of one read.
+    piece_bytes: usize,
     state: Mutex<State>,
     changed: Condvar,
     /// The file while it is read. Locked from a read until its bytes are sent.
@@ -80,8 +85,34 @@ struct State {
 fn window(channel: Channel) -> usize {
     match channel {
         Channel::Console => 256 << 10,
-        Channel::Input | Channel::Duplex => 4 << 20,
+        Channel::Input | Channel::Duplex | Channel::Connection => 4 << 20,
         Channel::Output | Channel::Log => 16 << 20,
+    }
+}
+
+/// Tells the other end that this end of a connection could not be made.
+pub(crate) fn refuse(side: &impl Side) {
+    side.send(Flow::Closed);
+    side.send(Flow::End {
+        after: 0,
+        how: Closing::Reset,
+    });
+}
+
+/// Waits until the processes' last bytes have crossed these connections, at most for the time `limit`.
+pub(crate) fn await_last_bytes(connections: &[Arc<Stream>], limit: Duration) {
+    let until = Instant::now() + limit;
+    for stream in connections {
+        let left = until.saturating_duration_since(Instant::now());
+        drop(threads::wait_within(
+            &stream.changed,
+            &stream.state,
+            left,
+            |state| match stream.end {
+                End::Host => !state.is_reading,
+                End::Home => !state.is_writing,
+            },
+        ));
     }
 }
 
@@ -94,15 +125,23 @@ impl Stream {
         side: impl Side,
     ) -> io::Result<Arc<Stream>> {
         let (is_reading, is_writing) = match channel {
-            Channel::Console | Channel::Duplex => (true, true),
+            Channel::Console | Channel::Duplex | Channel::Connection => (true, true),
             Channel::Input => (end == End::Home, end == End::Host),
             Channel::Output | Channel::Log => (end == End::Host, end == End::Home),
         };
+        let has_packets = socket2::SockRef::from(&file)
+            .r#type()
+            .is_ok_and(|kind| kind == socket2::Type::SEQPACKET);
         let file = Arc::new(file);
         let stream = Arc::new(Stream {
             side: Box::new(side),
             end,
             channel,
+            piece_bytes: if has_packets {
+                PACKET_BYTES
+            } else {
+                PIECE_BYTES
+            },
             state: Mutex::new(State {
                 is_reading,
                 is_writing,
@@ -151,13 +190,25 @@ impl Stream {
             }
         }
         self.changed.notify_all();
-        state.queued_bytes <= window(self.channel) + PIECE_BYTES + FLUSH_BYTES_MAX
+        state.queued_bytes <= window(self.channel) + self.piece_bytes + FLUSH_BYTES_MAX
     }
 
     fn halt_reading(&self, state: &mut State) {
         state.must_stop_reading = true;
         // The counter cannot overflow.
         let _ = self.stop_reading.write(1);
+    }
+
+    fn halt_writing(&self) {
+        self.change(|state| state.must_stop_writing = true);
+        // The counter cannot overflow.
+        let _ = self.stop_writing.write(1);
+    }
+
+    /// On the host, when no process is left: a connection takes no more bytes, even if its peer never closes it.
+    pub(crate) fn hang_up(&self) {
+        self.halt_writing();
+        self.side.send(Flow::Closed);
     }
 
     /// Whether both directions have ended.
@@ -173,12 +224,11 @@ impl Stream {
             while left > 0
                 && let Ok(bytes @ 1..) = self.pass_on(file, left)
             {
-                left -= bytes;
+                left = left.saturating_sub(bytes);
             }
         }
         if self.channel == Channel::Input {
-            self.change(|state| state.must_stop_writing = true);
-            let _ = self.stop_writing.write(1);
+            self.halt_writing();
             drop(threads::wait(&self.changed, &self.state, |state| {
                 !state.is_writing
             }));
@@ -210,7 +260,7 @@ impl Stream {
         self.receive(Flow::Closed);
         self.receive(Flow::End {
             after: 0,
-            is_shutdown: false,
+            how: Closing::Close,
         });
     }
 
@@ -237,7 +287,7 @@ impl Stream {
 
     /// Reads once, and sends the bytes.
     fn pass_on(&self, mut file: &File, bytes_max: usize) -> io::Result<usize> {
-        let mut bytes = vec![0; bytes_max.min(PIECE_BYTES)];
+        let mut bytes = vec![0; bytes_max.min(self.piece_bytes)];
         let count = file.read(&mut bytes)?;
         bytes.truncate(count);
         if count > 0 {
@@ -250,24 +300,33 @@ impl Stream {
         if self.channel == Channel::Input {
             self.peek_at_beginning(&file);
         }
-        while self.await_readable(&file).is_some() {
+        let mut has_failed = false;
+        while !has_failed && self.await_readable(&file).is_some() {
             let _turn = lock(&self.source);
-            match self.pass_on(&file, PIECE_BYTES) {
+            match self.pass_on(&file, self.piece_bytes) {
                 Ok(1..) => {}
                 Err(error)
                     if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
-                _ => break,
+                Err(_) => has_failed = true,
+                Ok(0) => break,
             }
         }
         let [events] = threads::poll(
             [Some((file.as_fd(), PollFlags::empty()))],
-            Some(std::time::Duration::ZERO),
+            Some(Duration::ZERO),
         );
-        let is_shutdown = self.end == End::Home
-            || !events.contains(PollFlags::POLLHUP) && !lock(&self.state).must_stop_reading;
+        let is_connection = self.channel == Channel::Connection;
+        let how = match () {
+            () if is_connection && has_failed => Closing::Reset,
+            () if !is_connection && self.end == End::Home => Closing::Shutdown,
+            () if events.contains(PollFlags::POLLHUP) || lock(&self.state).must_stop_reading => {
+                Closing::Close
+            }
+            () => Closing::Shutdown,
+        };
         self.side.send(Flow::End {
             after: self.side.mark(),
-            is_shutdown,
+            how,
         });
         drop((lock(&self.source).take(), file));
         self.change(|state| state.is_reading = false);
@@ -328,16 +387,18 @@ impl Stream {
                         });
                     }
                 }
-                Some(Flow::End { after, is_shutdown }) if self.side.await_mark(after) => {
-                    match is_shutdown {
-                        // ENOTSOCK: closing a pipe says the same.
-                        true => {
-                            _ = nix::sys::socket::shutdown(
-                                file.as_raw_fd(),
-                                nix::sys::socket::Shutdown::Write,
-                            )
+                Some(Flow::End { after, how }) if self.side.await_mark(after) => {
+                    let socket = socket2::SockRef::from(&*file);
+                    // ENOTSOCK: closing a pipe says the same.
+                    let _ = match how {
+                        Closing::Shutdown => socket.shutdown(std::net::Shutdown::Write),
+                        Closing::Reset if self.channel == Channel::Connection => {
+                            socket.set_linger(Some(Duration::ZERO))
                         }
-                        false => self.change(|state| self.halt_reading(state)),
+                        Closing::Close | Closing::Reset => Ok(()),
+                    };
+                    if how != Closing::Shutdown {
+                        self.change(|state| self.halt_reading(state));
                     }
                     break None;
                 }

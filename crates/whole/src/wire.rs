@@ -5,15 +5,17 @@
 use std::time::Duration;
 
 use protocol::LaneError;
-use replica::{Change, Found, NodeId, Request, Seq, Time, Update};
+use replica::{Change, Found, Lock, NodeId, Request, Seq, Time, Update};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use crate::job::{Exit, Spec};
+use crate::record::Record;
+use crate::sockets::{Binding, Endpoint, Kind, News, Notice, Twin};
 
 /// Changes with any of these messages.
-pub(crate) const VERSION: u16 = 1;
+pub(crate) const VERSION: u16 = 2;
 /// The numbers in the first frame of each lane.
 pub(crate) const CONTROL_LANE: u64 = 1;
 pub(crate) const LOG_LANE: u64 = 2;
@@ -23,8 +25,47 @@ const DECODED_BYTES_MAX: usize = 32 << 20;
 /// Counts a container's jobs from 1.
 pub(crate) type JobId = u64;
 
-/// A job, and an index into its [streams](Spec::streams).
-pub(crate) type StreamId = (JobId, u16);
+/// Counts a container's questions.
+pub(crate) type Ticket = u64;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) enum StreamId {
+    /// A job, and an index into its [streams](Spec::streams).
+    Inherited(JobId, u16),
+    /// The connection that this question has asked for.
+    Outgoing(Ticket),
+    /// A connection that home has accepted.
+    Incoming(u64),
+}
+
+/// What has become of a file that gives no more bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Closing {
+    /// The socket is still open.
+    Shutdown,
+    Close,
+    /// The connection has failed.
+    Reset,
+}
+
+/// What a call in the container needs of home.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Question {
+    /// Raises a lock, without waiting.
+    Lock(NodeId, Lock),
+    TestLock(NodeId, Record),
+    Bind(Twin, Binding),
+    Listen(Twin),
+    /// The connection is made with the socket of the `twin`, if there is one. Its stream follows the answer.
+    Connect {
+        kind: Kind,
+        to: Endpoint,
+        twin: Option<Twin>,
+    },
+}
+
+/// The lock that [`Question::TestLock`] has found, or an errno.
+pub(crate) type Answer = Result<Option<Record>, i32>;
 
 /// One step of a stream.
 #[derive(Debug, Serialize, Deserialize)]
@@ -36,8 +77,8 @@ pub(crate) enum Flow {
         bytes: ByteBuf,
         is_peeked: bool,
     },
-    /// No more bytes follow. `is_shutdown`: the socket is still open.
-    End { after: Seq, is_shutdown: bool },
+    /// No more bytes follow.
+    End { after: Seq, how: Closing },
     /// So many more bytes have been passed on.
     Credit(u32),
     /// Nobody reads any more.
@@ -79,6 +120,8 @@ pub(crate) enum ToHost {
         now: Time,
     },
     Stream(StreamId, Flow),
+    Answer(Ticket, Answer),
+    Network(News),
     /// Asks for [`ToHome::Processes`].
     List,
     /// Ends all processes, and the container when their changes are at home.
@@ -103,6 +146,8 @@ pub(crate) enum ToHome {
     /// See [`replica::Replica::take_used`].
     Used(Vec<NodeId>),
     Stream(StreamId, Flow),
+    Ask(Ticket, Question),
+    Network(Notice),
     /// The job's first process has ended, and all that it has written to its streams has been sent.
     Ended(JobId, Result<Ending, String>),
     /// No process is left of the first so many `jobs`, and their changes end with entry `after`.

@@ -4,6 +4,8 @@ mod files;
 mod hosts;
 mod inheritance;
 mod lingering;
+mod locks;
+mod network;
 mod terminal;
 
 use std::process::{Command, Stdio};

@@ -7,7 +7,7 @@ use crate::attr::{Attr, Kind, Ownership, Time, Xattrs};
 use crate::log::Entry;
 use crate::messages::Change;
 use crate::name::{NodeId, Place};
-use crate::node::{Edits, Node};
+use crate::node::{Creation, Edits, Node};
 
 const STICKY: u16 = 0o1000;
 const SET_GROUP: u16 = 0o2000;
@@ -210,7 +210,10 @@ impl Replica {
         node.directory
             .iter_mut()
             .for_each(|directory| directory.complete());
-        node.edits = Some(Box::new(Edits::default()));
+        node.edits = Some(Box::new(Edits {
+            creation: Creation::Unlogged,
+            ..Edits::default()
+        }));
         self.next_node += 1;
         self.nodes.insert(id, node);
         Ok(id)
@@ -236,6 +239,8 @@ impl Replica {
                 kind,
                 mode,
                 target,
+                locks: Vec::new(),
+                joins: false,
             },
             false => Change::Link {
                 place: place.clone(),
@@ -244,6 +249,7 @@ impl Replica {
         };
         self.log_change(id, change, &[place])?;
         if is_first {
+            self.node_mut(id)?.edit().creation = Creation::Logged(self.log.head);
             for (name, value) in xattrs {
                 self.log_change(
                     id,
@@ -337,6 +343,7 @@ impl Replica {
             return Ok(false);
         };
         edits.times_entry.take().map(|seq| log.entries.remove(&seq));
+        edits.creation = Creation::Unlogged;
         node.changed = 0;
         for seq in all {
             if let Some(Entry::Change(change)) = self.log.entries.remove(&seq) {

@@ -144,7 +144,19 @@ impl Replica {
         Some(step)
     }
 
-    fn begin_change(&mut self, change: Change) {
+    fn begin_change(&mut self, mut change: Change) {
+        if let Change::Create {
+            node, locks, joins, ..
+        } = &mut change
+            && let Some(node) = self.nodes.get_mut(node)
+        {
+            let has_content = node.attr.kind == Kind::File && node.attr.size > 0;
+            let edits = node.edit();
+            *locks = std::mem::take(&mut edits.locks);
+            *joins = (has_content || edits.is_lock_file)
+                && edits.content.has_only_appends()
+                && locks.is_empty();
+        }
         if let Change::Remove { file, .. }
         | Change::Rename {
             replaced: Some(file),

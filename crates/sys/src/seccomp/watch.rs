@@ -23,20 +23,59 @@ pub enum When {
 /// # Errors
 /// `EBUSY`: an inherited filter has a listener. `EACCES`: no_new_privs is not set.
 pub fn install(calls: impl Iterator<Item = (i64, When)>) -> io::Result<OwnedFd> {
-    let notify = || op(RETURN, 0, 0, libc::SECCOMP_RET_USER_NOTIF);
+    let calls = calls.map(|(nr, when)| (nr, when, Action::Notify));
+    install_with(
+        calls,
+        libc::SECCOMP_RET_USER_NOTIF,
+        libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV,
+    )
+}
+
+/// What becomes of a call.
+#[derive(Debug, Clone, Copy)]
+pub enum Action {
+    /// The listener is notified.
+    Notify,
+    /// It fails with this errno.
+    Fail(i32),
+}
+
+/// Installs a filter that allows all calls by another ABI. Without [`has_wait_killable`](crate::features::has_wait_killable) a signal
+/// interrupts a notified call.
+///
+/// # Errors
+/// As of [`install`].
+pub fn install_native(calls: impl Iterator<Item = (i64, When, Action)>) -> io::Result<OwnedFd> {
+    let wait = match crate::features::has_wait_killable() {
+        true => libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV,
+        false => 0,
+    };
+    install_with(calls, libc::SECCOMP_RET_ALLOW, wait)
+}
+
+fn install_with(
+    calls: impl Iterator<Item = (i64, When, Action)>,
+    for_other_abi: u32,
+    flags: libc::c_ulong,
+) -> io::Result<OwnedFd> {
     let number = || op(LOAD, 0, 0, 0);
     let mut all = vec![
         op(LOAD, 0, 0, 4),
         op(JUMP_EQUAL, 1, 0, AUDIT_ARCH_X86_64),
-        notify(),
+        op(RETURN, 0, 0, for_other_abi),
         number(),
         op(JUMP_NOT_LESS, 0, 1, X32_BIT),
-        notify(),
+        op(RETURN, 0, 0, for_other_abi),
     ];
-    for (nr, when) in calls {
+    for (nr, when, action) in calls {
+        let action = match action {
+            Action::Notify => libc::SECCOMP_RET_USER_NOTIF,
+            Action::Fail(errno) => libc::SECCOMP_RET_ERRNO | errno as u32,
+        };
+        let action = op(RETURN, 0, 0, action);
         let (index, test) = match when {
             When::Always => {
-                all.extend([op(JUMP_EQUAL, 0, 1, nr as u32), notify()]);
+                all.extend([op(JUMP_EQUAL, 0, 1, nr as u32), action]);
                 continue;
             }
             When::Is(index, value) => (index, op(JUMP_EQUAL, 0, 1, value)),
@@ -47,7 +86,7 @@ pub fn install(calls: impl Iterator<Item = (i64, When)>) -> io::Result<OwnedFd> 
             op(JUMP_EQUAL, 0, 4, nr as u32),
             argument,
             test,
-            notify(),
+            action,
             number(),
         ]);
     }
@@ -57,9 +96,8 @@ pub fn install(calls: impl Iterator<Item = (i64, When)>) -> io::Result<OwnedFd> 
         filter: all.as_mut_ptr().cast(),
     };
     // Without SPEC_ALLOW older kernels slow the process down by mitigations of speculation.
-    let flags = libc::SECCOMP_FILTER_FLAG_NEW_LISTENER
-        | libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV
-        | libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW;
+    let flags =
+        flags | libc::SECCOMP_FILTER_FLAG_NEW_LISTENER | libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW;
     // SAFETY: `program` and its instructions are live; seccompiler's type has the kernel's layout.
     let fd = crate::check(unsafe {
         libc::syscall(

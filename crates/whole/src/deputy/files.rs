@@ -18,7 +18,7 @@ use crate::threads;
 use crate::wire::{self, Batch, ToHost, Welcome};
 
 /// Most bytes that wait for the link before another request is answered, and before a listing is sent that nobody has asked for.
-const QUEUED_BYTES_MAX: usize = 4 << 20;
+pub(super) const QUEUED_BYTES_MAX: usize = 4 << 20;
 const PREFETCHED_BYTES_MAX: usize = 256 << 10;
 /// Home's changes are gathered for this long.
 const GATHER: Duration = Duration::from_millis(25);
@@ -102,6 +102,7 @@ pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, 
                 mirror.apply(changes, reached);
                 mirror.take_problems()
             });
+            deputy.twins.advance(deputy, reached);
             deputy.host.send(&ToHost::Acknowledged(reached));
             deputy.change(|state| {
                 state.applied = state.applied.max(reached);

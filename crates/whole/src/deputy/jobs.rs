@@ -31,9 +31,12 @@ const PROGRESS_EVERY: Duration = Duration::from_millis(500);
 /// Most unfinished files that are named.
 const NAMED_MAX: usize = 20;
 
-struct HomeSide {
-    deputy: Arc<Deputy>,
-    id: StreamId,
+#[derive(Clone)]
+pub(super) struct HomeSide {
+    pub(super) deputy: Arc<Deputy>,
+    pub(super) id: StreamId,
+    /// Whether its bytes come from a process at home, which may have changed files.
+    pub(super) is_local: bool,
 }
 
 impl Side for HomeSide {
@@ -42,7 +45,9 @@ impl Side for HomeSide {
     }
 
     fn mark(&self) -> Seq {
-        self.deputy.with_mirror(Mirror::catch_up);
+        if self.is_local {
+            self.deputy.with_mirror(Mirror::catch_up);
+        }
         0
     }
 
@@ -197,6 +202,7 @@ fn start(
         .chain(spec.temporary_directories())
         .chain([PathBuf::from(&spec.directory)]);
     let likely = Vec::from_iter(likely.filter(|directory| directory.is_absolute()));
+    super::network::announce_addresses(deputy);
     let channels = Vec::from_iter(spec.streams());
     let validate = |mirror: &mut Mirror| {
         mirror.validate(lock(&deputy.state).jobs.is_empty());
@@ -228,7 +234,8 @@ fn start(
                 End::Home,
                 HomeSide {
                     deputy: Arc::clone(deputy),
-                    id: (id, index),
+                    id: StreamId::Inherited(id, index),
+                    is_local: true,
                 },
             )
         };
@@ -238,9 +245,11 @@ fn start(
             .map(relay)
             .collect::<io::Result<Vec<_>>>()?;
         state.streams.retain(|_, stream| !stream.has_ended());
-        state
-            .streams
-            .extend((0..).map(|index| (id, index)).zip(streams.iter().cloned()));
+        state.streams.extend(
+            (0..)
+                .map(|index| StreamId::Inherited(id, index))
+                .zip(streams.iter().cloned()),
+        );
         state.jobs.insert(id, Job::default());
         state.untold.clear();
         (state.last_job, state.linger) = (id, linger);
@@ -342,7 +351,10 @@ impl Running<'_> {
 
     fn report_loss(&self) -> Reply {
         self.streams.iter().for_each(|stream| _ = stream.finish());
-        let unfinished = lock(&self.deputy.mirror).unfinished();
+        let mut mirror = lock(&self.deputy.mirror);
+        mirror.drop_locks();
+        let unfinished = mirror.unfinished();
+        drop(mirror);
         let mut state = lock(&self.deputy.state);
         let (host, why) = (
             &self.deputy.setup.host,

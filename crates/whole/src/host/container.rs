@@ -1,15 +1,13 @@
 //! The container as its parent sees it: namespaces, and the socket to their [init](super::init).
 
-use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use sys::process::{self, Ids, Side};
 
 use super::init::{self, FromInit, ToInit};
-use super::processes::Processes;
 use crate::local;
 use crate::wire::Welcome;
 
@@ -27,6 +25,17 @@ pub(super) struct Container {
     device: Option<OwnedFd>,
 }
 
+/// The parts of a container that is ready.
+pub(super) struct Entered {
+    /// The device number of its root.
+    pub(super) device: u64,
+    pub(super) proc: OwnedFd,
+    /// The listener of its [calls](super::calls).
+    pub(super) calls: OwnedFd,
+    /// The socket on which its init is asked for new sockets.
+    pub(super) factory: OwnedFd,
+}
+
 impl Container {
     /// Makes the namespaces, in which this user has the ids `inside`, and mounts a FUSE file system there.
     pub(super) fn start(inside: Ids) -> anyhow::Result<Container> {
@@ -36,6 +45,11 @@ impl Container {
                 sys::features::namespace_hint(&error)
             )
         };
+        ensure!(
+            !sys::proc_text::read("/proc/sys/kernel/yama/ptrace_scope")
+                .is_ok_and(|scope| scope.trim() == "3"),
+            "its kernel.yama.ptrace_scope is 3, so the locks and sockets of jobs cannot be served: its administrator has to set a lower one, and reboot"
+        );
         let (socket, of_init) = UnixStream::pair().context("make a socket")?;
         let init = match process::fork_into(NAMESPACES).map_err(refused)? {
             Side::Parent(pid) => pid,
@@ -60,14 +74,14 @@ impl Container {
             std::fs::write(format!("/proc/{init}/{name}"), text).map_err(refused)?;
         }
         local::send(&container.socket, &ToInit::Mount, &[]).context("tell the container's init")?;
-        container.device = Some(container.await_file()?);
+        container.device = container.hear()?.1.pop();
         Ok(container)
     }
 
-    fn await_file(&self) -> anyhow::Result<OwnedFd> {
+    fn hear(&self) -> anyhow::Result<(FromInit, Vec<OwnedFd>)> {
         match local::receive(&self.socket).context("hear from the container's init")? {
             (FromInit::Failed(why), _) => bail!(why),
-            (_, mut files) => files.pop().context("the container's init has sent no file"),
+            heard => Ok(heard),
         }
     }
 
@@ -88,8 +102,19 @@ impl Container {
     }
 
     /// Waits until it has done so.
-    pub(super) fn await_root(&self) -> anyhow::Result<Processes> {
-        Ok(Processes::new(File::from(self.await_file()?)))
+    pub(super) fn await_root(&self) -> anyhow::Result<Entered> {
+        let (message, files) = self.hear()?;
+        let (FromInit::Entered { device }, Ok([proc, calls, factory])) =
+            (message, <[_; 3]>::try_from(files))
+        else {
+            bail!("the container's init has sent an unexpected message")
+        };
+        Ok(Entered {
+            device,
+            proc,
+            calls,
+            factory,
+        })
     }
 
     /// Kills all processes, and waits for their end.

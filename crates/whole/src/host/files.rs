@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use foldhash::HashMap;
 use protocol::messages::supervisor_setup::Storage;
 use replica::{
-    CHUNK_BYTES, Effect, Extent, NodeId, Refusal, Replica, Request, Seq, SpoolId, Update, Version,
+    CHUNK_BYTES, Effect, Extent, Lock, NodeId, Refusal, Replica, Request, Seq, SpoolId, Update,
+    Version,
 };
 use sys::thread::lock;
 
@@ -239,6 +240,16 @@ impl Files {
             let seq = state.replica.barrier();
             self.want(state, seq)
         })
+    }
+
+    /// Has home lower a lock, behind all changes that have been made.
+    pub(super) fn unlock(&self, id: NodeId, lock: Lock) {
+        self.with(|state| {
+            state
+                .replica
+                .unlock(id, lock)
+                .map(|seq| self.want(state, seq))
+        });
     }
 
     /// Calls `done` when home has a file on its disk.

@@ -1,12 +1,13 @@
-//! The first process of a container. It builds the root, forks the [leader](super::leader) of each job, and reaps orphans.
+//! The first process of a container. It builds the root, forks the [leader](super::leader) of each job, makes sockets, and reaps orphans.
 
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use nix::poll::PollFlags;
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
@@ -15,18 +16,20 @@ use serde_bytes::ByteBuf;
 use sys::process::{self, Ids, Side};
 use sys::signal_sets::{self, Pending};
 
-use super::{leader, root};
+use super::{calls, leader, network, root};
 use crate::wire::JobId;
 use crate::{local, threads};
 
 /// The kernel uses no lower id again.
 const PID_MIN: i32 = 300;
+/// `CAP_NET_ADMIN`, `CAP_NET_RAW` and `CAP_SYS_ADMIN`. With them a job of root could change the container's mounts and routes.
+const WITHHELD: [u32; 3] = [12, 13, 21];
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum ToInit {
     /// Its ids are mapped. The answer has the descriptor of `/dev/fuse`.
     Mount,
-    /// The answer has the descriptor of its `/proc`.
+    /// The answer is [`FromInit::Entered`].
     Enter { hostname: ByteBuf, pids: Vec<i32> },
     /// Comes with the leader's socket.
     Lead(JobId),
@@ -34,7 +37,11 @@ pub(super) enum ToInit {
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum FromInit {
-    Done,
+    Mounted,
+    /// Comes with the files of [`Entered`](super::container::Entered).
+    Entered {
+        device: u64,
+    },
     Failed(String),
     /// No process is left of the jobs up to this one.
     Empty(JobId),
@@ -42,7 +49,7 @@ pub(super) enum FromInit {
 
 /// Returns the exit code. The container's processes end with this one.
 pub(super) fn run(parent: &UnixStream, ids: Ids) -> i32 {
-    let Err(error) = prepare(parent, ids).and_then(|()| serve(parent)) else {
+    let Err(error) = prepare(parent, ids).and_then(|factory| serve(parent, &factory)) else {
         return 0;
     };
     // The parent may have ended.
@@ -50,7 +57,8 @@ pub(super) fn run(parent: &UnixStream, ids: Ids) -> i32 {
     1
 }
 
-fn prepare(parent: &UnixStream, ids: Ids) -> anyhow::Result<()> {
+/// Returns the socket on which the parent asks for sockets.
+fn prepare(parent: &UnixStream, ids: Ids) -> anyhow::Result<UnixStream> {
     prctl::set_pdeathsig(Signal::SIGKILL)?;
     local::receive::<ToInit>(parent)?;
     // Jobs must not reach this machine's files through our descriptors.
@@ -58,7 +66,7 @@ fn prepare(parent: &UnixStream, ids: Ids) -> anyhow::Result<()> {
     prctl::set_name(c"homenode-init")?;
     process::discard(0..3)?;
     let (place, device) = root::mount(ids)?;
-    local::send(parent, &FromInit::Done, &[device.as_fd()])?;
+    local::send(parent, &FromInit::Mounted, &[device.as_fd()])?;
     drop(device);
     let (ToInit::Enter { hostname, pids }, _) = local::receive(parent)? else {
         bail!("an unexpected order")
@@ -66,7 +74,7 @@ fn prepare(parent: &UnixStream, ids: Ids) -> anyhow::Result<()> {
     root::enter(place)?;
     nix::unistd::sethostname(std::ffi::OsStr::from_bytes(&hostname))
         .context("set the host name")?;
-    sys::loopback::bring_up().context("bring the loopback interface up")?;
+    network::configure();
     let limit = sys::proc_text::read("/proc/sys/kernel/pid_max")
         .ok()
         .and_then(|text| text.trim().parse().ok());
@@ -77,11 +85,30 @@ fn prepare(parent: &UnixStream, ids: Ids) -> anyhow::Result<()> {
     );
     // A kernel without CONFIG_CHECKPOINT_RESTORE lacks the file. Then the ids begin at 2.
     let _ = std::fs::write("/proc/sys/kernel/ns_last_pid", last.to_string());
-    Ok(local::send(
+    // ENOSYS or EPERM: jobs cannot use keys either.
+    let _ = sys::privileges::leave_keyring();
+    WITHHELD
+        .into_iter()
+        .try_for_each(sys::privileges::bound)
+        .context("drop capabilities")?;
+    let calls = calls::trap().map_err(|error| match error.raw_os_error() {
+        Some(libc::EBUSY) => anyhow!("another program serves the system calls of this login by seccomp, as WSL2 does with mirrored networking, and the kernel allows only one: use another host"),
+        _ => anyhow!("install a seccomp filter: {error}"),
+    })?;
+    let (factory, of_parent) = UnixStream::pair()?;
+    let entered = FromInit::Entered {
+        device: std::fs::metadata("/")?.dev(),
+    };
+    local::send(
         parent,
-        &FromInit::Done,
-        &[File::open("/proc")?.as_fd()],
-    )?)
+        &entered,
+        &[
+            File::open("/proc")?.as_fd(),
+            calls.as_fd(),
+            of_parent.as_fd(),
+        ],
+    )?;
+    Ok(factory)
 }
 
 /// Returns an id in the widest gap between home's `pids`, so that names such as `/tmp/work.$$` do not collide. Home's next processes
@@ -97,17 +124,23 @@ fn unused_pid(pids: &[i32], limit: i32, random: u64) -> i32 {
     start + width / 4 + (random % (width.max(2) as u64 / 2)) as i32
 }
 
-fn serve(parent: &UnixStream) -> anyhow::Result<()> {
+fn serve(parent: &UnixStream, factory: &UnixStream) -> anyhow::Result<()> {
     signal_sets::ignore(0);
     signal_sets::block(u64::MAX);
     let children = Pending::open(signal_sets::of(libc::SIGCHLD))?;
     let mut last = 0;
     loop {
-        let [order, _] = threads::poll(
-            [parent.as_fd(), children.as_fd()].map(|fd| Some((fd, PollFlags::POLLIN))),
+        let [order, request, _] = threads::poll(
+            [parent.as_fd(), factory.as_fd(), children.as_fd()]
+                .map(|fd| Some((fd, PollFlags::POLLIN))),
             None,
         );
-        if !order.is_empty() {
+        if !request.is_empty() {
+            network::make_socket(factory)?;
+        }
+        if order.is_empty() && !request.is_empty() {
+            continue;
+        } else if !order.is_empty() {
             let (ToInit::Lead(job), mut files) = local::receive(parent)? else {
                 bail!("an unexpected order")
             };

@@ -11,26 +11,32 @@ use anyhow::Context;
 use foldhash::HashMap;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::time::ClockId;
-use replica::{Replica, Seq, Time};
+use replica::{Seq, Time};
 use sys::thread::lock;
 
+use super::Services;
 use super::container::Container;
 use super::files::Files;
 use super::fuse::Kernel;
 use super::init::{FromInit, ToInit};
 use super::leader::Report;
-use super::processes::Processes;
 use super::upload;
 use crate::job::{Channel, Exit, Spec};
-use crate::stream::{End, Side, Stream};
-use crate::wire::{Ending, Flow, JobId, StreamId, ToHome};
+use crate::sockets::News;
+use crate::stream::{self, End, Side, Stream};
+use crate::wire::{Answer, Ending, Flow, JobId, StreamId, Ticket, ToHome};
 use crate::{clock, local, threads};
+
+/// How long the end of the container waits for the last bytes of its connections.
+const LAST_BYTES_WITHIN: Duration = Duration::from_secs(10);
 
 pub(super) enum Order {
     Invalidate,
     /// With home's time.
     Start(JobId, Box<Spec>, Time),
     Stream(StreamId, Flow),
+    Answer(Ticket, Answer),
+    Network(News),
     /// No process is left of the jobs up to this one.
     Empty(JobId),
     List,
@@ -41,7 +47,7 @@ pub(super) struct Jobs {
     container: Container,
     files: Arc<Files>,
     kernel: Kernel,
-    processes: Arc<Processes>,
+    services: Arc<Services>,
     streams: HashMap<StreamId, Arc<Stream>>,
     /// The last job that home has sent, and the last that the init has got.
     received: JobId,
@@ -49,23 +55,29 @@ pub(super) struct Jobs {
 }
 
 struct HostSide {
-    files: Arc<Files>,
+    services: Arc<Services>,
     id: StreamId,
     channel: Channel,
 }
 
 impl Side for HostSide {
     fn send(&self, flow: Flow) {
-        self.files.home.send(&ToHome::Stream(self.id, flow));
+        self.services
+            .files
+            .home
+            .send(&ToHome::Stream(self.id, flow));
     }
 
     fn mark(&self) -> Seq {
+        self.services.network.catch_up();
         match self.channel {
             // Progress is shown at once.
             Channel::Console | Channel::Input => 0,
             // No process is woken by it, so there is no hurry.
-            Channel::Log => lock(&self.files.state).replica.head(),
-            Channel::Output | Channel::Duplex => self.files.barrier(),
+            Channel::Log => lock(&self.services.files.state).replica.head(),
+            Channel::Output | Channel::Duplex | Channel::Connection => {
+                self.services.files.barrier()
+            }
         }
     }
 
@@ -77,7 +89,7 @@ impl Side for HostSide {
 /// Returns our end of a new channel, and the job's.
 fn ends(channel: Channel) -> io::Result<(File, OwnedFd)> {
     let (ours, theirs): (OwnedFd, OwnedFd) = match channel {
-        Channel::Console | Channel::Duplex => {
+        Channel::Console | Channel::Duplex | Channel::Connection => {
             UnixStream::pair().map(|(ours, theirs)| (ours.into(), theirs.into()))?
         }
         Channel::Input => io::pipe().map(|(reader, writer)| (writer.into(), reader.into()))?,
@@ -92,9 +104,8 @@ fn ends(channel: Channel) -> io::Result<(File, OwnedFd)> {
 impl Jobs {
     pub(super) fn new(
         container: Container,
-        files: &Arc<Files>,
+        services: Arc<Services>,
         kernel: Kernel,
-        processes: Arc<Processes>,
         orders: mpsc::Sender<Order>,
     ) -> io::Result<Jobs> {
         let init = container.socket.try_clone()?;
@@ -107,9 +118,9 @@ impl Jobs {
         })?;
         Ok(Jobs {
             container,
-            files: Arc::clone(files),
+            files: Arc::clone(&services.files),
             kernel,
-            processes,
+            services,
             streams: HashMap::default(),
             received: 0,
             started: 0,
@@ -117,8 +128,8 @@ impl Jobs {
     }
 
     /// Returns when the container has ended, and its changes are at home if that can be reached.
-    pub(super) fn run(mut self, inbox: &mpsc::Receiver<Order>) {
-        for order in inbox {
+    pub(super) fn run(mut self, inbox: mpsc::Receiver<Order>) {
+        for order in &inbox {
             match order {
                 Order::Invalidate => self.kernel.invalidate(self.files.take_stale()),
                 Order::Start(job, spec, now) => {
@@ -136,13 +147,26 @@ impl Jobs {
                     if matches!(flow, Flow::Data { .. } | Flow::End { .. }) {
                         self.catch_up();
                     }
-                    self.streams.get(&id).map(|stream| stream.receive(flow));
+                    let stream = self.streams.get(&id).cloned();
+                    stream
+                        .or_else(|| self.services.network.connections.get(id))
+                        .map(|stream| stream.receive(flow));
+                }
+                Order::Answer(ticket, answer) => {
+                    self.catch_up();
+                    self.services.questions.answer(ticket, answer);
+                }
+                Order::Network(news) => {
+                    self.catch_up();
+                    self.services.network.hear(news);
                 }
                 Order::Empty(job) if job == self.started => self.report_idle(),
                 Order::Empty(_) => {}
                 Order::List => {
-                    let (home, processes) =
-                        (Arc::clone(&self.files.home), Arc::clone(&self.processes));
+                    let (home, processes) = (
+                        Arc::clone(&self.files.home),
+                        Arc::clone(&self.services.processes),
+                    );
                     // Without a thread home's question times out.
                     let _ = threads::spawn("list", move || {
                         home.send(&ToHome::Processes(processes.list()))
@@ -153,7 +177,26 @@ impl Jobs {
         }
         self.container.end();
         self.files.with(|state| state.jobs = 0);
-        self.files.await_home(Replica::barrier);
+        let after = self.services.conclude();
+        self.files.await_home(|_| after);
+        // Credits for them keep coming.
+        let (connections, network) = (
+            self.services.network.connections.all(),
+            Arc::clone(&self.services.network),
+        );
+        let pass_on = move || {
+            for order in inbox {
+                if let Order::Stream(id, flow) = order {
+                    network
+                        .connections
+                        .get(id)
+                        .map(|stream| stream.receive(flow));
+                }
+            }
+        };
+        if !lock(&self.files.state).is_lost && threads::spawn("credits", pass_on).is_ok() {
+            stream::await_last_bytes(&connections, LAST_BYTES_WITHIN);
+        }
     }
 
     /// Lets the kernel show all that home has sent.
@@ -169,9 +212,11 @@ impl Jobs {
         // Without the thread the memory stays in use.
         let _ = threads::spawn("flush", move || files.chunks.flush());
         upload::report_used(&self.files);
+        let connections = self.services.network.connections.all();
+        connections.iter().for_each(|stream| stream.hang_up());
         self.files.home.send(&ToHome::Idle {
             jobs: self.received,
-            after: self.files.barrier(),
+            after: self.services.conclude(),
         });
     }
 
@@ -200,16 +245,18 @@ impl Jobs {
         let (mut streams, mut of_job) = (Vec::new(), Vec::new());
         for (index, (channel, (ours, theirs))) in (0..).zip(channels) {
             let side = HostSide {
-                files: Arc::clone(&self.files),
-                id: (job, index),
+                services: Arc::clone(&self.services),
+                id: StreamId::Inherited(job, index),
                 channel,
             };
             let stream = Stream::start(ours, channel, End::Host, side).context("start a thread")?;
-            self.streams.insert((job, index), Arc::clone(&stream));
+            self.streams
+                .insert(StreamId::Inherited(job, index), Arc::clone(&stream));
             streams.push(stream);
             of_job.push(theirs);
         }
-        let (files, waits, spec) = (Arc::clone(&self.files), self.files.waits(), spec.clone());
+        let (services, waits, spec) =
+            (Arc::clone(&self.services), self.files.waits(), spec.clone());
         local::send(
             &self.container.socket,
             &ToInit::Lead(job),
@@ -236,7 +283,7 @@ impl Jobs {
                 })
             };
             let report = local::receive(&socket).map_or_else(|_| killed(), |(report, _)| report);
-            conclude(&files, job, report, &streams, waits);
+            conclude(&services, job, report, &streams, waits);
         };
         threads::spawn("job", watch)
             .inspect_err(|_| self.files.with(|state| state.jobs -= 1))
@@ -246,15 +293,16 @@ impl Jobs {
 
 /// Tells home that a job has ended. `before`: the [waits](Files::waits) at its start.
 fn conclude(
-    files: &Files,
+    services: &Services,
     job: JobId,
     report: Report,
     streams: &[Arc<Stream>],
     before: (Duration, u64),
 ) {
+    let files = &services.files;
     files.with(|state| state.jobs = state.jobs.saturating_sub(1));
     files.upload_due.notify_one();
-    let after = files.barrier();
+    let after = services.conclude();
     streams.iter().for_each(|stream| stream.flush());
     upload::report_used(files);
     let (waited, misses) = files.waits();

@@ -2,17 +2,17 @@
 
 use std::fs::File;
 use std::io::{Seek, Write};
-use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 
 use foldhash::{HashMap, HashSet};
 use replica::{Change, Kind, NodeId, Place, Seen, Seq, Time, Update};
 use rustix::fs::{
-    AtFlags, FallocateFlags, FileType, Mode, OFlags, RenameFlags, Timespec, Timestamps, XattrFlags,
+    AtFlags, FallocateFlags, Mode, OFlags, RenameFlags, Timespec, Timestamps, XattrFlags,
 };
 use rustix::io::{Errno, Result};
 
 use super::content::errno;
+use super::create::New;
 use super::status::Status;
 use super::{Mirror, by_proc, is_of_container};
 
@@ -28,7 +28,7 @@ const WRITERS_MAX: usize = 64;
 #[derive(Default)]
 pub(super) struct Applying {
     /// Files that it has changed. Their new stamps are no changes of home.
-    changing: HashSet<NodeId>,
+    pub(super) changing: HashSet<NodeId>,
     writers: HashMap<NodeId, File>,
 }
 
@@ -61,10 +61,13 @@ impl Mirror {
     /// Applies changes, after which home has the log up to `reached`. Those that fail become [problems](Self::take_problems).
     pub(crate) fn apply(&mut self, changes: Vec<Change>, reached: Seq) {
         self.catch_up();
-        let mut refreshes = Vec::new();
+        let mut afterwards = Vec::new();
         for change in changes {
             match change {
-                Change::RefreshName(_) | Change::RefreshFile(_) => refreshes.push(change),
+                // A write that follows an unlock at home must not count as the job's.
+                Change::RefreshName(_) | Change::RefreshFile(_) | Change::Unlock { .. } => {
+                    afterwards.push(change)
+                }
                 _ if self.follows_failure(&change) => {}
                 _ => {
                     if let Err(errno) = self.make(&change) {
@@ -76,14 +79,14 @@ impl Mirror {
         self.applied = self.applied.max(reached);
         self.updates.push(Update::Applied(self.applied));
         self.settle();
-        for refresh in refreshes {
+        for change in afterwards {
             // ESTALE: the replica has been told that the file or its directory is gone.
-            let _ = self.make(&refresh);
+            let _ = self.make(&change);
         }
     }
 
     /// Takes the stamps of the files that the batch has changed.
-    fn settle(&mut self) {
+    pub(super) fn settle(&mut self) {
         self.close_writers();
         for id in Vec::from_iter(self.applying.changing.iter().copied()) {
             if let Ok(status) = self.restat(id)
@@ -124,7 +127,7 @@ impl Mirror {
     }
 
     /// The same for a name and its directory. Returns the file that has the name.
-    fn begin_change_at(&mut self, place: &Place) -> Result<Option<NodeId>> {
+    pub(super) fn begin_change_at(&mut self, place: &Place) -> Result<Option<NodeId>> {
         if is_of_container(place) {
             return Err(Errno::BUSY);
         }
@@ -146,7 +149,19 @@ impl Mirror {
                 kind,
                 mode,
                 target,
-            } => self.create(place, *node, (*kind, *mode), target),
+                locks,
+                joins,
+            } => self.create(
+                place,
+                &New {
+                    id: *node,
+                    kind: *kind,
+                    mode: Mode::from_raw_mode((*mode).into()),
+                    target,
+                    locks,
+                    joins: *joins,
+                },
+            ),
             Change::Link { place, node } => self.link(place, *node),
             Change::Remove { place, file } => self.remove(place, *file),
             Change::Rename {
@@ -189,54 +204,13 @@ impl Mirror {
             }
             Change::Times { file, atime, mtime } => self.set_times(*file, *atime, *mtime),
             Change::Sync(id) => self.sync(*id),
+            Change::Unlock { node, lock } => {
+                self.locks.lower(*node, *lock);
+                Ok(())
+            }
             Change::RefreshName(place) => self.announce(place),
             Change::RefreshFile(id) => self.refresh(*id),
         }
-    }
-
-    pub(super) fn create(
-        &mut self,
-        place: &Place,
-        id: NodeId,
-        (kind, mode): (Kind, u16),
-        target: &[u8],
-    ) -> Result<()> {
-        if id < NodeId::FIRST_OF_HOST || self.nodes.contains_key(&id) {
-            return Err(Errno::INVAL);
-        }
-        let place = match self.begin_change_at(place)? {
-            Some(other) if kind == Kind::Directory && self.listing(other).is_ok() => {
-                return self.merge_directories(place, id);
-            }
-            Some(_) => self.divert_name(place, id)?,
-            None => place.clone(),
-        };
-        let (dir, name, mode) = (
-            self.open_directory(place.dir)?,
-            place.name.as_bytes(),
-            Mode::from_raw_mode(mode.into()),
-        );
-        match kind {
-            Kind::File => {
-                let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-                self.add_writer(id, rustix::fs::openat(&dir, name, flags, mode)?.into());
-            }
-            Kind::Directory => rustix::fs::mkdirat(&dir, name, mode)?,
-            Kind::Symlink => rustix::fs::symlinkat(target, &dir, name)?,
-            Kind::Fifo => rustix::fs::mknodat(&dir, name, FileType::Fifo, mode, 0)?,
-            Kind::Socket => rustix::fs::mknodat(&dir, name, FileType::Socket, mode, 0)?,
-            Kind::CharDevice | Kind::BlockDevice => return Err(Errno::PERM),
-        }
-        self.add(Some(id), &Status::at(dir.as_fd(), &place.name)?);
-        self.set_entry(&place, Some(id));
-        self.applying.changing.insert(id);
-        self.watches.audited.insert(id);
-        self.known_mut(id)?.is_unfinished = kind == Kind::File;
-        if kind == Kind::Directory {
-            self.watch(id)?;
-            self.listing_mut(id)?.is_complete = true;
-        }
-        Ok(())
     }
 
     fn link(&mut self, place: &Place, id: NodeId) -> Result<()> {
@@ -390,25 +364,12 @@ impl Mirror {
         self.begin_change(id)?;
         match self.known(id)?.identity.kind {
             Kind::Symlink => Err(Errno::LOOP),
-            _ if id == NodeId::ROOT => self.root.try_clone().map_err(errno),
-            _ => {
-                let place = self.place(id)?;
-                let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-                let fd = rustix::fs::openat(
-                    self.open_directory(place.dir)?,
-                    place.name.as_bytes(),
-                    flags,
-                    Mode::empty(),
-                )?;
-                (Status::of(&fd)?.identity == self.known(id)?.identity)
-                    .then_some(fd)
-                    .ok_or(Errno::STALE)
-            }
+            _ => self.locate(id),
         }
     }
 
     /// Repeats what `act` could not do for lack of the owner's permission. The job has had it when it opened the file.
-    fn as_owner<T>(
+    pub(super) fn as_owner<T>(
         &mut self,
         id: NodeId,
         mut act: impl FnMut(&mut Mirror) -> Result<T>,
@@ -529,12 +490,7 @@ impl Mirror {
     fn sync(&mut self, id: NodeId) -> Result<()> {
         let opened = match self.applying.writers.get(&id) {
             Some(writer) => return writer.sync_all().map_err(errno),
-            None if self.listing(id).is_ok() => self
-                .open_directory(id)
-                .and_then(|dir| {
-                    rustix::fs::openat(dir, c".", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())
-                })
-                .map(File::from),
+            None if self.listing(id).is_ok() => self.open_listing(id).map(File::from),
             None => self
                 .open_file(id, OFlags::RDONLY)
                 .or_else(|_| self.open_file(id, OFlags::WRONLY)),

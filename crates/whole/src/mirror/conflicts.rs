@@ -41,7 +41,7 @@ impl Conflicts {
         }
     }
 
-    fn report(&mut self, problem: String) {
+    pub(super) fn report(&mut self, problem: String) {
         match self.problems.len() < PROBLEMS_MAX {
             true => self.problems.push(problem),
             false => self.untold += 1,
@@ -64,7 +64,11 @@ fn subject(change: &Change) -> Option<(NodeId, Vec<&Place>, &'static str)> {
         }
         Change::Times { file, .. } => (file.node, Vec::new(), "set the times of"),
         Change::Sync(node) => (*node, Vec::new(), "sync"),
-        Change::Keep(_) | Change::Release(_) | Change::RefreshName(_) | Change::RefreshFile(_) => {
+        Change::Keep(_)
+        | Change::Release(_)
+        | Change::Unlock { .. }
+        | Change::RefreshName(_)
+        | Change::RefreshFile(_) => {
             return None;
         }
     })
@@ -199,15 +203,18 @@ impl Mirror {
         Err(Errno::EXIST)
     }
 
-    /// Lets the job's new directory `id` be the one that home has made under the same name.
-    pub(super) fn merge_directories(&mut self, place: &Place, id: NodeId) -> Result<()> {
+    /// Lets the job's new directory or file `id` be the one that home has made under the same name.
+    pub(super) fn merge(&mut self, place: &Place, id: NodeId) -> Result<()> {
         let status = self.status_at(place)?.ok_or(Errno::NOENT)?;
         self.add(Some(id), &status);
         self.set_entry(place, Some(id));
         // Home's changes of it are later than all that the job has seen.
         let known = self.known_mut(id)?;
         (known.epoch, known.written) = (1, 1);
-        self.list(id, usize::MAX).map(drop)
+        match known.listing {
+            Some(_) => self.list(id, usize::MAX).map(drop),
+            None => self.refresh(id),
+        }
     }
 
     /// Gives the job's content of a file another name and inode, because home has written, replaced or removed the file. The new

@@ -5,7 +5,7 @@ use std::mem::MaybeUninit;
 use std::path::{Component, Path};
 
 use replica::{Kind, Name, NodeId, Place, Request, Update};
-use rustix::fs::{Mode, OFlags, RawDir};
+use rustix::fs::RawDir;
 use rustix::io::{Errno, Result};
 
 use super::{Mirror, is_of_container};
@@ -77,8 +77,7 @@ impl Mirror {
         dir: NodeId,
         entries_max: usize,
     ) -> Result<Option<Vec<Name>>> {
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let fd = rustix::fs::openat(self.open_directory(dir)?, c".", flags, Mode::empty())?;
+        let fd = self.open_listing(dir)?;
         let mut room = vec![MaybeUninit::uninit(); 32 << 10];
         let (mut entries, mut names) = (RawDir::new(fd, &mut room), Vec::new());
         while let Some(entry) = entries.next() {

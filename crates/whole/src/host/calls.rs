@@ -1,0 +1,301 @@
+//! The few system calls of a container that concern home: those of locks and of sockets' addresses. Seccomp holds them back until home
+//! has done its part, and then mostly the host's kernel makes them.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::OpenOptionsExt;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::{Duration, Instant};
+
+use foldhash::{HashMap, HashSet};
+use replica::NodeId;
+use rustix::fs::{AtFlags, FileType, StatxFlags};
+use sys::proc_text;
+use sys::seccomp::watch::{self, Action, When};
+use sys::seccomp::{Listener, Notification};
+use sys::thread::lock;
+
+use crate::threads;
+
+/// The commands of fcntl(2) about locks.
+const LOCK_COMMANDS: [i32; 6] = [
+    libc::F_GETLK,
+    libc::F_SETLK,
+    libc::F_SETLKW,
+    libc::F_OFD_GETLK,
+    libc::F_OFD_SETLK,
+    libc::F_OFD_SETLKW,
+];
+/// The kernel turns this result into `EINTR`, or makes the call again, as the signal's action says.
+const ERESTARTSYS: i32 = 512;
+/// How soon a signal ends a wait.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// Most threads that wait for the next call.
+const IDLE_MAX: usize = 3;
+
+/// Installs the filter in this process, for all its descendants. Returns the descriptor for [`serve`].
+pub(super) fn trap() -> io::Result<OwnedFd> {
+    let always = [
+        libc::SYS_flock,
+        libc::SYS_bind,
+        libc::SYS_listen,
+        libc::SYS_connect,
+    ];
+    let always = always.map(|nr| (nr, When::Always, Action::Notify));
+    let locks =
+        LOCK_COMMANDS.map(|command| (libc::SYS_fcntl, When::Is(1, command as u32), Action::Notify));
+    let refused = [
+        // It would connect without a call.
+        (
+            libc::SYS_io_uring_setup,
+            When::Always,
+            Action::Fail(libc::ENOSYS),
+        ),
+        // No namespace keeps these sockets from the host's services.
+        (
+            libc::SYS_socket,
+            When::Is(0, libc::AF_VSOCK as u32),
+            Action::Fail(libc::EAFNOSUPPORT),
+        ),
+    ];
+    watch::install_native(always.into_iter().chain(locks).chain(refused))
+}
+
+/// What becomes of a call that does not fail.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// The kernel makes it.
+    Proceed,
+    /// It has been made, and returns 0.
+    Done,
+    /// It has been made, and returns `EINPROGRESS`.
+    Begun,
+}
+
+/// A call whose thread waits.
+pub(super) struct Call<'a> {
+    server: &'a Server,
+    note: Notification,
+}
+
+/// A file of the replica.
+pub(super) struct Located {
+    pub(super) id: NodeId,
+    pub(super) kind: FileType,
+    /// With `O_PATH`: closing another descriptor would wait for this process's own FUSE server.
+    pub(super) file: OwnedFd,
+}
+
+pub(super) fn error(errno: i32) -> io::Error {
+    io::Error::from_raw_os_error(errno)
+}
+
+impl Call<'_> {
+    pub(super) fn thread(&self) -> i32 {
+        self.note.tid
+    }
+
+    pub(super) fn number(&self) -> i64 {
+        self.note.nr.into()
+    }
+
+    pub(super) fn argument(&self, index: usize) -> u64 {
+        self.note.args[index]
+    }
+
+    /// Returns the link in `/proc` for its descriptor, which is its first argument.
+    pub(super) fn link(&self) -> String {
+        format!("/proc/{}/fd/{}", self.thread(), self.argument(0) as i32)
+    }
+
+    /// Returns a duplicate of that descriptor.
+    pub(super) fn descriptor(&self) -> io::Result<OwnedFd> {
+        let thread = sys::pidfd::of_thread(self.thread())?;
+        let fd = sys::pidfd::getfd(thread.as_fd(), self.argument(0) as i32)?;
+        self.check().map(|()| fd)
+    }
+
+    /// Returns the file of that descriptor, if it is of the replica.
+    pub(super) fn file(&self) -> io::Result<Option<Located>> {
+        match File::options()
+            .read(true)
+            .custom_flags(libc::O_PATH)
+            .open(self.link())
+        {
+            Err(absent) if absent.kind() == io::ErrorKind::NotFound => Err(error(libc::EBADF)),
+            opened => self.identify(opened?.into()),
+        }
+    }
+
+    /// Finds out which of the replica's files this is.
+    pub(super) fn identify(&self, file: OwnedFd) -> io::Result<Option<Located>> {
+        let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
+        let status = rustix::fs::statx(&file, c"", flags, StatxFlags::TYPE)?;
+        if rustix::fs::makedev(status.stx_dev_major, status.stx_dev_minor) != self.server.device {
+            return Ok(None);
+        }
+        Ok(Some(Located {
+            id: NodeId(sys::files::fuse_node(file.as_fd())?),
+            kind: FileType::from_raw_mode(status.stx_mode.into()),
+            file,
+        }))
+    }
+
+    /// Fails if the thread waits no more.
+    pub(super) fn check(&self) -> io::Result<()> {
+        let waits = self.server.listener.is_valid(self.note.id);
+        waits.then_some(()).ok_or(error(libc::EINTR))
+    }
+
+    /// Prepares for an effect that must not happen twice.
+    pub(super) fn commit(&self) {
+        if self.server.loses_answers {
+            self.server.listener.hold(self.note.id);
+        }
+    }
+
+    /// Waits for a result. `is_slow`: the call is one that a signal interrupts.
+    pub(super) fn await_result<T>(
+        &self,
+        result: &mpsc::Receiver<T>,
+        is_slow: bool,
+    ) -> io::Result<T> {
+        let mut doubts = 0;
+        loop {
+            match result.recv_timeout(LOOK_EVERY) {
+                Ok(result) => return Ok(result),
+                Err(RecvTimeoutError::Disconnected) => return Err(error(libc::EIO)),
+                Err(RecvTimeoutError::Timeout) if is_slow => self.check_signals(&mut doubts)?,
+                Err(RecvTimeoutError::Timeout) => self.check()?,
+            }
+        }
+    }
+
+    /// Waits for at least this `time`, unless a signal interrupts the call.
+    pub(super) fn sleep(&self, time: Duration) -> io::Result<()> {
+        let (until, mut doubts) = (Instant::now() + time, 0);
+        while Instant::now() < until || doubts > 0 {
+            std::thread::sleep(LOOK_EVERY);
+            self.check_signals(&mut doubts)?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the thread has a signal to take. One for the whole process is this thread's if the kernel has woken the thread for it,
+    /// after which that sleeps in state D, and no other thread has taken it since the last look.
+    fn check_signals(&self, doubts: &mut u32) -> io::Result<()> {
+        self.check()?;
+        let status = proc_text::status(self.thread());
+        let set = |name| proc_text::set_field(&status, name).unwrap_or(0);
+        let is_woken =
+            proc_text::status_field(&status, "State:").is_some_and(|state| state.starts_with('D'));
+        *doubts = match is_woken && set("ShdPnd:") & !set("SigBlk:") != 0 {
+            true => *doubts + 1,
+            false => 0,
+        };
+        match set("SigPnd:") & !set("SigBlk:") != 0 || *doubts > 1 {
+            true => Err(error(ERESTARTSYS)),
+            false => Ok(()),
+        }
+    }
+}
+
+type Handler = Box<dyn Fn(&Call<'_>) -> io::Result<Verdict> + Send + Sync>;
+
+struct Server {
+    listener: Listener,
+    /// Of the replica's files.
+    device: u64,
+    handler: Handler,
+    idle_threads: AtomicUsize,
+    loses_answers: bool,
+    threads: Mutex<Callers>,
+    served: Condvar,
+}
+
+/// Before Linux 5.19 a signal interrupts any call that waits here, and the thread may make it again.
+#[derive(Default)]
+struct Callers {
+    /// The threads of which a call is being served.
+    busy: HashSet<i32>,
+    /// Calls that were made, but whose threads have not heard so.
+    untold: HashMap<i32, (Notification, Verdict)>,
+}
+
+/// Starts the threads that answer the calls of a container, whose root has this `device` number.
+pub(super) fn serve(
+    listener: OwnedFd,
+    device: u64,
+    handler: impl Fn(&Call<'_>) -> io::Result<Verdict> + Send + Sync + 'static,
+) -> io::Result<()> {
+    let server = Arc::new(Server {
+        listener: Listener::new(listener),
+        device,
+        handler: Box::new(handler),
+        idle_threads: 0.into(),
+        loses_answers: sys::features::loses_answers(),
+        threads: Mutex::default(),
+        served: Condvar::new(),
+    });
+    server.add_thread()
+}
+
+impl Server {
+    fn add_thread(self: &Arc<Self>) -> io::Result<()> {
+        let server = Arc::clone(self);
+        threads::spawn("calls", move || server.run())
+    }
+
+    /// A call may wait for long, so another thread is always ready for the next.
+    fn run(self: &Arc<Self>) {
+        while self.idle_threads.fetch_add(1, SeqCst) < IDLE_MAX {
+            let received = self.listener.receive();
+            let was_last = self.idle_threads.fetch_sub(1, SeqCst) == 1;
+            match received {
+                Ok(note) => {
+                    if was_last {
+                        // After a failure the next call waits for this one.
+                        let _ = self.add_thread();
+                    }
+                    self.answer(note);
+                }
+                Err(_) if self.listener.is_over() => return,
+                Err(_) => {}
+            }
+        }
+        self.idle_threads.fetch_sub(1, SeqCst);
+    }
+
+    fn answer(&self, note: Notification) {
+        let mut callers = threads::wait(&self.served, &self.threads, |callers| {
+            !callers.busy.contains(&note.tid)
+        });
+        callers.busy.insert(note.tid);
+        let earlier = callers.untold.remove(&note.tid);
+        drop(callers);
+        let verdict = match earlier {
+            Some((earlier, verdict)) if (earlier.nr, earlier.args) == (note.nr, note.args) => {
+                Ok(verdict)
+            }
+            _ => (self.handler)(&Call { server: self, note }),
+        };
+        let told = match &verdict {
+            Ok(Verdict::Proceed) => self.listener.proceed(note.id),
+            Ok(Verdict::Done) => self.listener.answer(note.id, 0),
+            Ok(Verdict::Begun) => self.listener.answer(note.id, (-libc::EINPROGRESS).into()),
+            Err(error) => self.listener.answer(
+                note.id,
+                (-error.raw_os_error().unwrap_or(libc::EINVAL)).into(),
+            ),
+        };
+        let mut callers = lock(&self.threads);
+        callers.busy.remove(&note.tid);
+        if let (Err(_), Ok(verdict @ (Verdict::Done | Verdict::Begun))) = (told, verdict) {
+            callers.untold.insert(note.tid, (note, verdict));
+        }
+        self.served.notify_all();
+    }
+}

@@ -1,0 +1,97 @@
+//! Making the files that a job has created.
+
+use std::fs::File;
+use std::os::fd::{AsFd, OwnedFd};
+
+use replica::{Kind, Lock, NodeId, Place};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags};
+use rustix::io::{Errno, Result};
+
+use super::content::errno;
+use super::status::Status;
+use super::{Mirror, by_proc};
+
+/// Most locks that a new file comes with: two levels of two families.
+const LOCKS_MAX: usize = 4;
+
+/// The fields of [`replica::Change::Create`].
+pub(super) struct New<'a> {
+    pub(super) id: NodeId,
+    pub(super) kind: Kind,
+    pub(super) mode: Mode,
+    pub(super) target: &'a [u8],
+    pub(super) locks: &'a [Lock],
+    pub(super) joins: bool,
+}
+
+impl Mirror {
+    pub(super) fn create(&mut self, place: &Place, new: &New<'_>) -> Result<()> {
+        let New { id, kind, mode, .. } = *new;
+        if id < NodeId::FIRST_OF_HOST || self.nodes.contains_key(&id) || new.locks.len() > LOCKS_MAX
+        {
+            return Err(Errno::INVAL);
+        }
+        let can_merge = kind == Kind::Directory || kind == Kind::File && new.joins;
+        let place = match self.begin_change_at(place)? {
+            Some(other) if can_merge && self.known(other)?.identity.kind == kind => {
+                self.merge(place, id)?;
+                return self.lock_directory(new);
+            }
+            Some(_) => self.divert_name(place, id)?,
+            None => place.clone(),
+        };
+        let (dir, name) = (self.open_directory(place.dir)?, place.name.as_bytes());
+        match kind {
+            Kind::File => {
+                let file = self.create_file(&dir, name, new)?;
+                self.add_writer(id, file);
+            }
+            Kind::Directory => rustix::fs::mkdirat(&dir, name, mode)?,
+            Kind::Symlink => rustix::fs::symlinkat(new.target, &dir, name)?,
+            Kind::Fifo => rustix::fs::mknodat(&dir, name, FileType::Fifo, mode, 0)?,
+            Kind::Socket => rustix::fs::mknodat(&dir, name, FileType::Socket, mode, 0)?,
+            Kind::CharDevice | Kind::BlockDevice => return Err(Errno::PERM),
+        }
+        self.add(Some(id), &Status::at(dir.as_fd(), &place.name)?);
+        self.set_entry(&place, Some(id));
+        self.applying.changing.insert(id);
+        self.watches.audited.insert(id);
+        self.known_mut(id)?.is_unfinished = kind == Kind::File;
+        if kind == Kind::Directory {
+            self.watch(id)?;
+            self.listing_mut(id)?.is_complete = true;
+        }
+        self.lock_directory(new)
+    }
+
+    /// Makes a regular file. It has its locks before its name, where the file system allows that.
+    fn create_file(&mut self, dir: &OwnedFd, name: &[u8], new: &New<'_>) -> Result<File> {
+        let open = |name: &[u8], flags| {
+            rustix::fs::openat(dir, name, flags | OFlags::RDWR | OFlags::CLOEXEC, new.mode)
+                .map(File::from)
+        };
+        let unnamed = (!new.locks.is_empty()).then(|| open(b".", OFlags::TMPFILE));
+        if let Some(Ok(file)) = unnamed {
+            self.lock_new(new, &file)?;
+            return rustix::fs::linkat(CWD, by_proc(&file), dir, name, AtFlags::SYMLINK_FOLLOW)
+                .map(|()| file);
+        }
+        let file = open(name, OFlags::CREATE | OFlags::EXCL)?;
+        self.lock_new(new, &file).map(|()| file)
+    }
+
+    fn lock_directory(&mut self, new: &New<'_>) -> Result<()> {
+        if new.kind != Kind::Directory || new.locks.is_empty() {
+            return Ok(());
+        }
+        let directory = self.open_listing(new.id)?.into();
+        self.lock_new(new, &directory)
+    }
+
+    fn lock_new(&mut self, new: &New<'_>, file: &File) -> Result<()> {
+        new.locks.iter().try_for_each(|lock| {
+            let file = file.try_clone().map_err(errno)?;
+            self.locks.raise(new.id, *lock, Some(file))
+        })
+    }
+}

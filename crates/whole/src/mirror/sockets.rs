@@ -1,0 +1,53 @@
+//! The files of Unix sockets.
+
+use std::os::fd::{AsFd, OwnedFd};
+
+use replica::{Kind, Name, NodeId};
+use rustix::fs::{AtFlags, Mode};
+use rustix::io::{Errno, Result};
+use socket2::{SockAddr, Socket};
+
+use super::content::errno;
+use super::status::Status;
+use super::{Mirror, by_proc};
+
+impl Mirror {
+    /// Opens the file of a socket with `O_PATH`.
+    pub(crate) fn open_socket(&mut self, id: NodeId) -> Result<OwnedFd> {
+        match self.restat(id)?.identity.kind {
+            Kind::Socket => self.locate(id),
+            _ => Err(Errno::CONNREFUSED),
+        }
+    }
+
+    /// Binds a `socket` to a file that the job has made. No socket can be bound to an existing file, so a new file takes its place.
+    pub(crate) fn bind_socket(&mut self, id: NodeId, socket: &Socket) -> Result<()> {
+        let former = self.restat(id)?;
+        if id < NodeId::FIRST_OF_HOST || former.identity.kind != Kind::Socket {
+            return Err(Errno::INVAL);
+        }
+        let place = self.place(id)?;
+        let dir = self.open_directory(place.dir)?;
+        let name = format!(".homenode-socket-{}", std::process::id());
+        let name = Name::new(name.as_bytes()).ok_or(Errno::INVAL)?;
+        // The file gets the mode of its socket.
+        rustix::fs::fchmod(socket, Mode::from_raw_mode(former.mode.into()))?;
+        self.begin_change(place.dir)?;
+        let bound = SockAddr::unix(by_proc(&dir).join(name.as_os_str()))
+            .and_then(|address| socket.bind(&address))
+            .map_err(errno);
+        let replaced = bound.and_then(|()| {
+            rustix::fs::renameat(&dir, name.as_bytes(), &dir, place.name.as_bytes()).inspect_err(
+                |_| _ = rustix::fs::unlinkat(&dir, name.as_bytes(), AtFlags::empty()),
+            )?;
+            let status = Status::at(dir.as_fd(), &place.name)?;
+            self.by_identity.remove(&former.identity);
+            self.by_identity.insert(status.identity, id);
+            let known = self.known_mut(id)?;
+            (known.identity, known.stamp) = (status.identity, status.stamp);
+            Ok(())
+        });
+        self.settle();
+        replaced
+    }
+}
