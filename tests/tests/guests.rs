@@ -76,7 +76,7 @@ in_way!(whole, Whole:
     core_file daemon descriptors errors_length errors_order errors_partial errors_path exec_arguments exec_errors exec_keeps exec_scripts
     files_at files_basic files_big files_cached files_copy files_directory files_names files_rewritten files_seeks files_small files_special
     files_stat files_threads files_vectors files_xattr fresh_looks high_descriptors ignored_signals inherited inotify locks locks_mapped mmap_changes
-    mmap_errors mmap_file mmap_large names_of_bytes namespaces orphans paths_threads rlimits shared_files signal_default socket_unix tty
+    mmap_errors mmap_file mmap_large names_of_bytes namespaces orphans paths_threads rlimits shared_files signal_default socket_receive_all socket_tcp socket_timeout socket_udp socket_unix tty
     write_bursts write_terminal write_vectors;
     errors_descriptor files_habits paths_change
 );

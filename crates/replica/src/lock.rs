@@ -28,5 +28,5 @@ pub struct Lock {
     pub family: Family,
     pub level: Level,
     /// Orders the steps: a raise does not wait for the log, and so can overtake a lowering.
-    pub turn: u64,
+    pub serial: u64,
 }

@@ -54,6 +54,56 @@ fn a_job_gets_a_new_container_if_the_host_has_rebooted() {
     );
 }
 
+/// On host 3: answers with the peer's address, by TCP and UDP on port 7000, and calls itself `far.example` as a name server.
+const FAR_SERVERS: &str = r#"exec python3 -c 'import select, socket as s
+tcp = s.create_server(("::", 7000), family=s.AF_INET6, dualstack_ipv6=True)
+udp, names = s.socket(s.AF_INET6, s.SOCK_DGRAM), s.socket(type=s.SOCK_DGRAM); udp.bind(("::", 7000)); names.bind(("", 53))
+print("ready", file=open("far", "w"), flush=True)
+while True:
+    for own in select.select([tcp, udp, names], [], [])[0]:
+        if own is tcp: peer, address = tcp.accept(); peer.send(address[0].encode()); peer.close(); continue
+        asked, peer = own.recvfrom(999); is_v4 = asked[-3:-2] == b"\1"
+        answer = asked[:2] + b"\x81\x80\0\1\0" + bytes([is_v4]) + bytes(4) + asked[12:] + b"\xc0\x0c\0\1\0\1\0\0\0\1\0\4\x0a\x4d\0\3" * is_v4
+        own.sendto(answer if own is names else peer[0].encode(), peer)'"#;
+
+/// The job has the servers' port, too. Then it tries what it cannot reach, the host's sshd last.
+const FAR_CLIENT: &str = r#"import socket as s
+tcp = s.create_server(("::", 7000), family=s.AF_INET6, dualstack_ipv6=True); udp = s.socket(s.AF_INET6, s.SOCK_DGRAM); udp.bind(("::", 7000))
+for name, mapped in ("far.example", "::ffff:10.77.0.3"), ("fd77::3",) * 2:
+    own = s.create_connection((name, 7000)); print(own.getsockname()[0], own.getpeername()[:2], own.recv(99))
+    udp.sendto(b"?", (mapped, 7000)); print(*udp.recvfrom(99))
+tcp.close(); tcp = s.socket(s.AF_INET6); tcp.bind(("::", 7000)); tcp.listen()
+for to in ("10.77.0.3", 7001), ("fd77::3", 7001), ("192.0.2.1", 80), ("2001:db8::1", 80), ("10.99.0.1", 80), ("127.0.0.1", 22):
+    try: s.create_connection(to)
+    except OSError as error: print(error.strerror)
+"#;
+
+#[test]
+fn a_job_reaches_the_machines_that_home_reaches_and_its_host_does_not() {
+    let Some(site) = Site::of(2) else { return };
+    site.sh(2, "ip route add prohibit 10.77.0.3");
+    site.sh(3, "ip address add fd77::3/64 dev eth0 nodad");
+    site.sh(
+        1,
+        "ip address add fd77::1/64 dev eth0 nodad; ip route add unreachable 10.99.0.0/16
+        echo nameserver 10.77.0.3 > resolver; mount --bind resolver /etc/resolv.conf",
+    );
+    let mut servers = site.spawn(3, FAR_SERVERS);
+    site.await_text("far", "ready", 1);
+    std::fs::write(site.path("client.py"), FAR_CLIENT).unwrap();
+    let native = site.sh(1, "python3 client.py");
+    assert!(native.starts_with("10.77.0.1 ('10.77.0.3', 7000) b'::ffff:10.77.0.1'\n"));
+    assert_eq!(
+        site.sh(1, "mosexec --whole --ssh h2 python3 client.py"),
+        native
+    );
+    site.sh(3, "cd /run/user; git init -q far; git -C far -c user.name=a -c user.email=a commit -qm fetched --allow-empty; chown -R 1234 far");
+    let fetch = r#"git init -q near; GIT_SSH_COMMAND="ssh -F /dev/null -o UserKnownHostsFile=$PWD/known" ssh-agent sh -c '
+        ssh-add -q key; mosexec --whole --ssh h2 --linger 0 git -C near fetch -q user@far.example:far'; git -C near log --format=%s FETCH_HEAD"#;
+    assert_eq!(site.sh(1, fetch), "fetched\n");
+    servers.kill().and_then(|()| servers.wait()).unwrap();
+}
+
 /// Runs a command on a terminal, and prints what that shows.
 const ON_TERMINAL: &str = "python3 -c 'import pty, sys; pty.spawn(sys.argv[1:])'";
 

@@ -82,6 +82,19 @@ fn a_file_that_both_sides_write_is_kept_twice() {
 }
 
 #[test]
+fn a_file_that_both_sides_create_by_appending_has_all_lines() {
+    let said = output(
+        r#"$W true; deputy=$(mosctl containers | awk 'NR == 2 { print $2 }')
+        $W sh -c 'ls > /dev/null; touch ready; kill -STOP $$; echo job >> log' & job=$!
+        await 'test -e ready && grep -q "^State:.T" /proc/$job/status'
+        inner=$(pgrep -f '^sh -c ls'); kill -STOP $deputy; echo at home >> log; kill -CONT $inner
+        await '! kill -0 $inner 2> /dev/null'; kill -CONT $deputy $job
+        wait $job; echo $?; cat log*; $W cat log"#,
+    );
+    assert_eq!(said, "0\nat home\njob\nat home\njob\n");
+}
+
+#[test]
 fn output_that_home_cannot_write_is_named_and_the_status_is_not_0() {
     let said = run(
         "ulimit -f 100; $W sh -c 'for n in 1 2; do head -c 60000 /dev/zero; done' >> log; echo $?",

@@ -58,9 +58,9 @@ impl Replica {
             return Ok(Some(entry));
         }
         edits.locks.push(lock);
-        // Home needs only the last turn of each level.
+        // Home needs only the last serial number of each level.
         edits.locks.retain(|other| {
-            (other.family, other.level) != (lock.family, lock.level) || other.turn == lock.turn
+            (other.family, other.level) != (lock.family, lock.level) || other.serial == lock.serial
         });
         Ok(None)
     }

@@ -1,5 +1,5 @@
 //! Locks of home's files. Home locks a whole file before any process of the container gets a lock on it, and the host's kernel does
-//! the rest. That kernel tells nobody when the last lock goes, so a thread looks.
+//! the rest. That kernel does not report the release of the last lock, so a thread polls.
 
 use std::fs::{self, File};
 use std::io;
@@ -24,7 +24,7 @@ use crate::{by_proc, threads};
 /// Home keeps a lock that is not in use for one to two of these.
 const SWEEP_EVERY: Duration = Duration::from_millis(200);
 /// After this time it gives a lock up at any moment at which that is free, so that its own programs get their turn.
-const TURN: Duration = Duration::from_secs(1);
+const YIELD_AFTER: Duration = Duration::from_secs(1);
 /// The pauses between the attempts of a call that waits for home's lock.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -45,7 +45,7 @@ struct Table {
     held: HashMap<Key, Held>,
     /// Threads that have been let through, and may not have their lock yet.
     callers: HashMap<i32, Caller>,
-    turn: u64,
+    serial: u64,
 }
 
 /// A lock that home holds, or is asked for.
@@ -169,7 +169,7 @@ impl Locks {
                 }));
                 std::thread::sleep(SWEEP_EVERY);
                 own.sweep(|held| {
-                    !std::mem::take(&mut held.was_used) || held.since.elapsed() > TURN
+                    !std::mem::take(&mut held.was_used) || held.since.elapsed() > YIELD_AFTER
                 });
             }
         })?;
@@ -250,11 +250,11 @@ impl Locks {
                 return Ok(true);
             }
             self.filled.notify_one();
-            table.turn += 1;
+            table.serial += 1;
             let raise = Lock {
                 family: *family,
                 level: *level,
-                turn: table.turn,
+                serial: table.serial,
             };
             let is_mutex = *waits || *family == Family::Flock;
             let Ok(Some(entry)) = self
@@ -329,7 +329,7 @@ impl Locks {
         let Table {
             held,
             callers,
-            turn,
+            serial,
         } = &mut *lock(&self.table);
         callers.retain(|thread, caller| caller.may_be_in_call(*thread));
         let awaited = HashSet::from_iter(callers.values().map(|caller| caller.key));
@@ -351,7 +351,7 @@ impl Locks {
                     Lock {
                         family,
                         level,
-                        turn: *turn,
+                        serial: *serial,
                     },
                 );
             }

@@ -20,9 +20,9 @@ pub(super) struct Locks(HashMap<(NodeId, Family), Held>);
 struct Held {
     file: File,
     level: Level,
-    /// The last turns in which each level was granted.
-    shared_turn: u64,
-    exclusive_turn: u64,
+    /// The last serial numbers with which each level was granted.
+    shared_serial: u64,
+    exclusive_serial: u64,
 }
 
 /// Gives the lock of an open file this level, without waiting.
@@ -50,18 +50,18 @@ impl Locks {
             None => Held {
                 file: file.ok_or(Errno::NOLCK)?,
                 level: Level::Free,
-                shared_turn: 0,
-                exclusive_turn: 0,
+                shared_serial: 0,
+                exclusive_serial: 0,
             },
         };
         let raised = set(&held.file, lock.family, lock.level.max(held.level));
         if raised.is_ok() {
             held.level = held.level.max(lock.level);
-            let turn = match lock.level {
-                Level::Exclusive => &mut held.exclusive_turn,
-                _ => &mut held.shared_turn,
+            let serial = match lock.level {
+                Level::Exclusive => &mut held.exclusive_serial,
+                _ => &mut held.shared_serial,
             };
-            *turn = lock.turn.max(*turn);
+            *serial = lock.serial.max(*serial);
         } else if held.level > Level::Free {
             // A conversion that fails has removed the old lock, flock(2).
             set(&held.file, lock.family, held.level).or(Err(Errno::NOTRECOVERABLE))?;
@@ -71,15 +71,15 @@ impl Locks {
         raised
     }
 
-    /// Lowers a lock, as far as no later turn has raised it.
+    /// Lowers a lock, as far as no later step has raised it.
     pub(super) fn lower(&mut self, id: NodeId, lock: Lock) {
         let key = (id, lock.family);
         let Some(held) = self.0.get_mut(&key) else {
             return;
         };
         let needed = match () {
-            () if held.exclusive_turn > lock.turn => Level::Exclusive,
-            () if held.shared_turn > lock.turn => Level::Shared,
+            () if held.exclusive_serial > lock.serial => Level::Exclusive,
+            () if held.shared_serial > lock.serial => Level::Shared,
             () => Level::Free,
         };
         held.level = held.level.min(needed.max(lock.level));

@@ -32,6 +32,8 @@ pub(super) struct Datagrams {
 struct Sender {
     heard: Instant,
     has_twin: bool,
+    /// Whether it has sent to a socket of the container, which may answer.
+    has_own_peer: bool,
 }
 
 struct StandIn {
@@ -81,7 +83,11 @@ impl Table {
     /// Returns the twin that is to send a datagram. `None`: it stays in the container.
     fn route(&mut self, Ends { from, to }: Ends) -> Option<Twin> {
         let has_socket = self.twins.at(Kind::Datagram, to).next().is_some()
-            || self.datagrams.senders.contains_key(&to);
+            || self
+                .datagrams
+                .senders
+                .get(&to)
+                .is_some_and(|sender| sender.has_own_peer);
         let is_own = self.addresses.is_local(to.ip()) && has_socket;
         let leaves = !is_own && !to.ip().is_multicast() && to.ip() != std::net::Ipv4Addr::BROADCAST;
         if let Some((inode, _)) = self.twins.at(Kind::Datagram, from).next() {
@@ -91,8 +97,11 @@ impl Table {
         let sender = self.datagrams.senders.entry(from).or_insert(Sender {
             heard,
             has_twin: false,
+            has_own_peer: false,
         });
-        (sender.heard, sender.has_twin) = (heard, sender.has_twin || leaves);
+        sender.heard = heard;
+        sender.has_twin |= leaves;
+        sender.has_own_peer |= is_own;
         leaves.then_some(Twin::Sender(from))
     }
 }

@@ -87,6 +87,11 @@ pub(super) fn inode(socket: &Socket) -> io::Result<u64> {
     Ok(rustix::fs::fstat(socket)?.st_ino)
 }
 
+/// Returns the address of a socket of the internet.
+pub(super) fn own_address(socket: &Socket) -> io::Result<SocketAddr> {
+    socket.local_addr()?.as_socket().ok_or(error(libc::EINVAL))
+}
+
 /// The address that a call names.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Address {

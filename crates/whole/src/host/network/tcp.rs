@@ -12,9 +12,10 @@ use sys::socket::{integer_option, set_integer_option};
 use sys::thread::lock;
 
 use super::packets::Ends;
-use super::sockets::inode;
+use super::sockets::{inode, own_address};
+use super::twins::Bound;
 use super::{Network, filters};
-use crate::host::calls::{Call, Verdict, error};
+use crate::host::calls::{Call, Verdict};
 use crate::sockets::{Endpoint, Kind, Twin, on_wire};
 use crate::wire::{Question, StreamId};
 
@@ -37,6 +38,15 @@ pub(super) fn bind_by_force(socket: &Socket, at: SocketAddr) -> io::Result<()> {
     in_repair(socket, || socket.bind(&at.into()))
 }
 
+/// Lets a socket listen although stand-ins have its port.
+pub(super) fn listen_beside_stand_ins(socket: &Socket, backlog: i32) -> io::Result<()> {
+    let reuses_address = socket.reuse_address()?;
+    let listened = socket
+        .set_reuse_address(true)
+        .and_then(|()| socket.listen(backlog));
+    socket.set_reuse_address(reuses_address).and(listened)
+}
+
 fn next_sequence_number(socket: &Socket) -> io::Result<u32> {
     in_repair(socket, || {
         set_integer_option(socket, libc::SOL_TCP, libc::TCP_REPAIR_QUEUE, SEND_QUEUE)?;
@@ -44,10 +54,12 @@ fn next_sequence_number(socket: &Socket) -> io::Result<u32> {
     })
 }
 
-fn is_under_way(result: &io::Result<()>) -> bool {
-    result
-        .as_ref()
-        .is_err_and(|error| error.raw_os_error() == Some(libc::EINPROGRESS))
+/// Begins to connect a socket that does not block. `false`: an earlier attempt has succeeded.
+fn begin(socket: &Socket, to: SocketAddr) -> io::Result<bool> {
+    match socket.connect(&to.into()) {
+        Err(error) if error.raw_os_error() == Some(libc::EINPROGRESS) => Ok(true),
+        ended => ended.map(|()| false),
+    }
 }
 
 impl Network {
@@ -57,73 +69,32 @@ impl Network {
         socket: &Socket,
         address: SocketAddr,
     ) -> io::Result<Verdict> {
-        let (to, inode, table) = (on_wire(address), inode(socket)?, lock(&self.table));
-        let is_local = table.addresses.is_local(to.ip());
-        if is_local
-            && table
-                .twins
-                .at(Kind::Stream, to)
-                .any(|(_, bound)| bound.is_listening)
-            || socket.is_listener()?
-        {
+        let (to, table) = (on_wire(address), lock(&self.table));
+        let is_listening = |(_, bound): (_, &Bound)| bound.is_listening;
+        let is_own =
+            table.addresses.is_local(to.ip()) && table.twins.at(Kind::Stream, to).any(is_listening);
+        drop(table);
+        if is_own || socket.is_listener()? {
             return Ok(Verdict::Proceed);
         }
-        let twin = table
-            .twins
-            .bound
-            .contains_key(&inode)
-            .then_some(Twin::Bound(inode));
-        drop(table);
         call.commit();
+        // Before the job's socket gets its port, which then is another one.
+        let stand_in = self.stand_in(to)?;
         socket.attach_filter(&filters::NO_REFUSAL)?;
         let blocks = !socket.nonblocking()?;
         socket.set_nonblocking(true)?;
-        let begun = socket.connect(&address.into());
+        let begun = begin(socket, address);
         socket.set_nonblocking(!blocks)?;
         match begun {
             // An earlier call has begun it.
             Err(error) if error.raw_os_error() == Some(libc::EALREADY) => {
                 return Ok(Verdict::Proceed);
             }
-            _ if !is_under_way(&begun) => return begun.map(|()| Verdict::Done),
-            _ => {}
-        }
-        // Otherwise a listener that we have not heard of has answered.
-        if socket.peer_addr().is_err() {
-            let from = on_wire(
-                socket
-                    .local_addr()?
-                    .as_socket()
-                    .ok_or(error(libc::EINVAL))?,
-            );
-            let (ends, next, network) = (
-                Ends { from, to },
-                next_sequence_number(socket)?,
-                Arc::clone(self),
-            );
-            let question = Question::Connect {
-                kind: Kind::Stream,
-                to: Endpoint::Internet(to),
-                twin,
-            };
-            self.questions.ask(question, move |ticket, answer| {
-                let errno = match answer {
-                    Ok(_)
-                        if network.connections.relay(
-                            StreamId::Outgoing(ticket),
-                            network.stand_in(ends.reversed()),
-                            is_local,
-                        ) =>
-                    {
-                        return;
-                    }
-                    Ok(_) => libc::ECONNREFUSED,
-                    // The job's socket times out by itself.
-                    Err(libc::ETIMEDOUT) => return,
-                    Err(errno) => errno,
-                };
-                network.wire.refuse_connection(ends, next, errno);
-            });
+            Err(error) => return Err(error),
+            Ok(false) => return Ok(Verdict::Done),
+            // A listener that we have not heard of has answered.
+            Ok(true) if socket.peer_addr().is_ok() => {}
+            Ok(true) => self.connect_at_home(socket, to, stand_in)?,
         }
         Ok(if blocks {
             Verdict::Proceed
@@ -132,31 +103,57 @@ impl Network {
         })
     }
 
-    /// Returns a socket that has begun to connect.
-    fn stand_in(&self, Ends { from, to }: Ends) -> io::Result<Socket> {
-        let socket = self.factory.make_for(from, Type::STREAM)?;
+    /// Has home make the connection that a job's `socket` has begun, and ends that socket's wait with the answer.
+    fn connect_at_home(
+        self: &Arc<Self>,
+        socket: &Socket,
+        to: SocketAddr,
+        stand_in: Socket,
+    ) -> io::Result<()> {
+        let (from, inode) = (on_wire(own_address(socket)?), inode(socket)?);
+        let has_twin = lock(&self.table).twins.bound.contains_key(&inode);
+        let question = Question::Connect {
+            kind: Kind::Stream,
+            to: Endpoint::Internet(to),
+            twin: has_twin.then_some(Twin::Bound(inode)),
+        };
+        let (next, network) = (next_sequence_number(socket)?, Arc::clone(self));
+        self.questions.ask(question, move |ticket, answer| {
+            let relay = |_| {
+                let stand_in = begin(&stand_in, from).map(|_| stand_in);
+                let is_relayed = network.connections.relay(
+                    StreamId::Outgoing(ticket),
+                    stand_in,
+                    network.is_local(to),
+                );
+                is_relayed.then_some(()).ok_or(libc::ECONNREFUSED)
+            };
+            match answer.and_then(relay) {
+                // The job's socket times out by itself.
+                Ok(()) | Err(libc::ETIMEDOUT) => {}
+                Err(errno) => network
+                    .wire
+                    .refuse_connection(Ends { from, to }, next, errno),
+            }
+        });
+        Ok(())
+    }
+
+    /// Returns a socket with the address of a `peer`.
+    fn stand_in(&self, peer: SocketAddr) -> io::Result<Socket> {
+        let socket = self.factory.make_for(peer, Type::STREAM)?;
         socket.set_reuse_address(true)?;
         socket.set_tcp_nodelay(true)?;
-        bind_by_force(&socket, from)?;
-        let begun = socket.connect(&to.into());
-        if !is_under_way(&begun) {
-            begun?;
-        }
-        Ok(socket)
+        bind_by_force(&socket, peer).map(|()| socket)
     }
 
     /// Connects to a job's listener, as `peer` has connected to its twin's address `own`.
     pub(super) fn accept_tcp(&self, peer: SocketAddr, own: SocketAddr) -> io::Result<Socket> {
+        let connect = |from| {
+            self.stand_in(from)
+                .and_then(|socket| begin(&socket, own).map(|_| socket))
+        };
         // A connection within the container may have the same ports.
-        self.stand_in(Ends {
-            from: peer,
-            to: own,
-        })
-        .or_else(|_| {
-            self.stand_in(Ends {
-                from: (peer.ip(), 0).into(),
-                to: own,
-            })
-        })
+        connect(peer).or_else(|_| connect((peer.ip(), 0).into()))
     }
 }

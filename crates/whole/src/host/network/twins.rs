@@ -11,7 +11,7 @@ use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 use socket2::Socket;
 use sys::thread::lock;
 
-use super::sockets::inode;
+use super::sockets::{inode, own_address};
 use super::{Network, filters, tcp};
 use crate::host::calls::{Call, Verdict, error};
 use crate::sockets::{Binding, Endpoint, Kind, Notice, Twin, abstract_address};
@@ -130,10 +130,6 @@ pub(super) fn binding(socket: &Socket, kind: Kind, at: Endpoint) -> Binding {
             && socket.only_v6().unwrap_or(false),
         at,
     }
-}
-
-fn own_address(socket: &Socket) -> io::Result<SocketAddr> {
-    socket.local_addr()?.as_socket().ok_or(error(libc::EINVAL))
 }
 
 /// Binds a socket to this address and a port that is free on both sides.
@@ -290,7 +286,9 @@ impl Network {
             return Ok(Verdict::Proceed);
         };
         // Before the twin, whose first connection may come at once.
-        socket.listen(backlog)?;
+        socket
+            .listen(backlog)
+            .or_else(|_| tcp::listen_beside_stand_ins(socket, backlog))?;
         self.change(|table| {
             _ = table
                 .twins
