@@ -132,6 +132,10 @@ impl Stream {
         let has_packets = socket2::SockRef::from(&file)
             .r#type()
             .is_ok_and(|kind| kind == socket2::Type::SEQPACKET);
+        if channel == Channel::Connection {
+            // Until its last byte is written a close resets it, even that of a killed process: the peer must not take a part for the whole.
+            socket2::SockRef::from(&file).set_linger(Some(Duration::ZERO))?;
+        }
         let file = Arc::new(file);
         let stream = Arc::new(Stream {
             side: Box::new(side),
@@ -190,7 +194,13 @@ impl Stream {
             }
         }
         self.changed.notify_all();
-        state.queued_bytes <= window(self.channel) + self.piece_bytes + FLUSH_BYTES_MAX
+        // A flush and the reading thread may each pass that limit by one piece.
+        state.queued_bytes <= self.flushed_window() + 2 * self.piece_bytes
+    }
+
+    /// Returns the bytes under way at which a flush stops. A connection is flushed at the end of every job.
+    fn flushed_window(&self) -> usize {
+        window(self.channel) + self.piece_bytes + FLUSH_BYTES_MAX
     }
 
     fn halt_reading(&self, state: &mut State) {
@@ -220,9 +230,10 @@ impl Stream {
     /// At the end of the job, on the host: sends what the job has written, and credits what it has read.
     pub(crate) fn flush(&self) {
         if let Some(file) = lock(&self.source).as_deref() {
-            let mut left = sys::room::unread(file).unwrap_or(0).min(FLUSH_BYTES_MAX);
+            let mut left = sys::room::unread(file).unwrap_or(0);
             while left > 0
-                && let Ok(bytes @ 1..) = self.pass_on(file, left)
+                && lock(&self.state).in_flight < self.flushed_window()
+                && let Ok(bytes @ 1..) = self.pass_on(file)
             {
                 left = left.saturating_sub(bytes);
             }
@@ -260,7 +271,7 @@ impl Stream {
         self.receive(Flow::Closed);
         self.receive(Flow::End {
             after: 0,
-            how: Closing::Close,
+            how: Closing::Reset,
         });
     }
 
@@ -286,8 +297,8 @@ impl Stream {
     }
 
     /// Reads once, and sends the bytes.
-    fn pass_on(&self, mut file: &File, bytes_max: usize) -> io::Result<usize> {
-        let mut bytes = vec![0; bytes_max.min(self.piece_bytes)];
+    fn pass_on(&self, mut file: &File) -> io::Result<usize> {
+        let mut bytes = vec![0; self.piece_bytes];
         let count = file.read(&mut bytes)?;
         bytes.truncate(count);
         if count > 0 {
@@ -303,7 +314,7 @@ impl Stream {
         let mut has_failed = false;
         while !has_failed && self.await_readable(&file).is_some() {
             let _turn = lock(&self.source);
-            match self.pass_on(&file, self.piece_bytes) {
+            match self.pass_on(&file) {
                 Ok(1..) => {}
                 Err(error)
                     if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
@@ -389,16 +400,16 @@ impl Stream {
                 }
                 Some(Flow::End { after, how }) if self.side.await_mark(after) => {
                     let socket = socket2::SockRef::from(&*file);
-                    // ENOTSOCK: closing a pipe says the same.
-                    let _ = match how {
-                        Closing::Shutdown => socket.shutdown(std::net::Shutdown::Write),
-                        Closing::Reset if self.channel == Channel::Connection => {
-                            socket.set_linger(Some(Duration::ZERO))
+                    if self.channel == Channel::Connection && how != Closing::Reset {
+                        // It has worked at the start.
+                        let _ = socket.set_linger(None);
+                    }
+                    match how {
+                        // ENOTSOCK: closing a pipe says the same.
+                        Closing::Shutdown => _ = socket.shutdown(std::net::Shutdown::Write),
+                        Closing::Close | Closing::Reset => {
+                            self.change(|state| self.halt_reading(state))
                         }
-                        Closing::Close | Closing::Reset => Ok(()),
-                    };
-                    if how != Closing::Shutdown {
-                        self.change(|state| self.halt_reading(state));
                     }
                     break None;
                 }

@@ -143,6 +143,38 @@ peer.close(); end()"#,
 }
 
 #[test]
+fn jobs_that_end_beside_a_full_connection_lose_none_of_its_bytes() {
+    let said = python(
+        r#"server = listening("127.0.0.1")
+job('''own = create_connection(hear()); own.sendall(bytes(200 << 20)); own.setblocking(False); sent = 200 << 20; hear()
+while select.select([], [own], [], .5)[1]: sent += own.send(bytes(1 << 20))
+tell(sent); hear()''')
+tell(place(server)); peer = server.accept()[0]; got = 0
+while got < 200 << 20: got += len(peer.recv(1 << 20))
+tell(); sent = hear()
+for _ in range(12): subprocess.run(os.environ["W"].split() + ["true"], check=True, stdin=subprocess.DEVNULL)
+tell(); end(); print(got + len(everything(peer)) == sent)"#,
+    );
+    assert_eq!(said, " 0\nTrue\n");
+}
+
+#[test]
+fn a_connection_whose_container_is_lost_does_not_end_as_if_complete() {
+    let said = super::output(&format!(
+        r#"cat > helpers.py <<'END'
+{HELPERS}END
+W=$W python3 - 2> /dev/null <<'END'
+from helpers import *
+server = listening("127.0.0.1"); job("own = create_connection(hear()); own.send(b'?'); hear()")
+tell(place(server)); peer = server.accept()[0]; peer.recv(1)
+os.kill(int(subprocess.getoutput("mosctl containers").splitlines()[1].split()[1]), signal.SIGKILL)
+print(result(peer.recv, 1)); end()
+END"#
+    ));
+    assert_eq!(said, "ECONNRESET\n -9\n");
+}
+
+#[test]
 fn many_connections_are_open_at_once_and_the_last_bytes_outlast_the_container() {
     let said = python(
         r#"os.environ["W"] += " --linger 0" * (os.environ["W"] != "env")

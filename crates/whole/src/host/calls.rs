@@ -212,6 +212,8 @@ struct Server {
     handler: Handler,
     idle_threads: AtomicUsize,
     loses_answers: bool,
+    /// Otherwise only a killed thread misses its answer, and its id may become another thread's.
+    is_interruptible: bool,
     threads: Mutex<Callers>,
     served: Condvar,
 }
@@ -237,6 +239,7 @@ pub(super) fn serve(
         handler: Box::new(handler),
         idle_threads: 0.into(),
         loses_answers: sys::features::loses_answers(),
+        is_interruptible: !sys::features::has_wait_killable(),
         threads: Mutex::default(),
         served: Condvar::new(),
     });
@@ -293,7 +296,9 @@ impl Server {
         };
         let mut callers = lock(&self.threads);
         callers.busy.remove(&note.tid);
-        if let (Err(_), Ok(verdict @ (Verdict::Done | Verdict::Begun))) = (told, verdict) {
+        if let (Err(_), Ok(verdict @ (Verdict::Done | Verdict::Begun))) = (told, verdict)
+            && self.is_interruptible
+        {
             callers.untold.insert(note.tid, (note, verdict));
         }
         self.served.notify_all();

@@ -97,8 +97,12 @@ impl Network {
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
-        let result = change(&mut lock(&self.table));
-        self.filled.notify_one();
+        let mut table = lock(&self.table);
+        let was_empty = table.is_empty();
+        let result = change(&mut table);
+        if was_empty && !table.is_empty() {
+            self.filled.notify_one();
+        }
         result
     }
 
