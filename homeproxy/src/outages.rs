@@ -3,13 +3,13 @@
 //! That thread never waits for the tracer or the network: both may be held up by the very outage.
 
 mod interrupts;
-mod probes;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use node::host_timeout::{FOREVER, shown};
+use node::probes::{self, DOUBT_AFTER, Inquiry, SAMPLE_EVERY};
 use protocol::contact::{self, Answer, Contact, Loss, News, Sample, Stake};
 use sys::thread::SMALL_STACK_BYTES;
 
@@ -18,11 +18,7 @@ use crate::inbox::Request;
 use crate::job::Job;
 use crate::recovery::stake;
 pub(crate) use interrupts::Interrupts;
-use probes::Inquiry;
 
-const SAMPLE_EVERY: Duration = Duration::from_millis(500);
-/// Silence in which a probe has been missed.
-const DOUBT_AFTER: Duration = Duration::from_secs(2);
 /// Interval at which the node of a lost host is asked whether it is back.
 const RETURN_EVERY: Duration = Duration::from_secs(2);
 
@@ -58,7 +54,7 @@ fn follow(job: &Job, host: &Arc<Host>) -> bool {
         if host.is_lost() {
             return is_reported;
         }
-        let unheard = probes::unheard_for(host, DOUBT_AFTER);
+        let unheard = unheard_for(host);
         let step = std::mem::replace(&mut sampled, Instant::now()).elapsed();
         let mut sample = Sample {
             step,
@@ -71,7 +67,9 @@ fn follow(job: &Job, host: &Arc<Host>) -> bool {
         } else {
             timeout::restart_all();
             (sample.answer, sample.stake) = (
-                inquiry.latest(host),
+                host.abilities().map_or(Answer::None, |runtime| {
+                    inquiry.latest(None, &host.name, runtime.pid)
+                }),
                 least.max(stake::on(job, host, unheard)),
             );
         }
@@ -108,12 +106,20 @@ fn follow(job: &Job, host: &Arc<Host>) -> bool {
     }
 }
 
+/// Returns the silence of the worse of the ways that the lanes of `host` take. It is exact from [`DOUBT_AFTER`] on.
+fn unheard_for(host: &Host) -> Duration {
+    let uses_tunnel = host.tunnel.get().is_some() && host.lanes.use_loopback();
+    let tunnel = uses_tunnel.then(|| probes::tunnel_unheard_for(None, &host.name));
+    let direct = host.lanes.unheard_for(DOUBT_AFTER);
+    direct.max(tunnel.flatten().unwrap_or_default())
+}
+
 /// Waits for the next sample. If the silence of `host` `is_reported`, its end is one too: the job may be over a moment later.
 fn await_next_sample(host: &Host, is_reported: bool) {
     let looks = if is_reported { 25 } else { 1 };
     for _ in 0..looks {
         std::thread::sleep(SAMPLE_EVERY / looks);
-        if is_reported && probes::unheard_for(host, DOUBT_AFTER) < DOUBT_AFTER {
+        if is_reported && unheard_for(host) < DOUBT_AFTER {
             return;
         }
     }
@@ -139,7 +145,7 @@ fn await_return(job: &Job, host: &Host) -> bool {
     let mut was_away = host.is_silent.load(SeqCst);
     while job.hosts.is_latest(host) {
         // No process has pid 0, so each answer of the node is this one.
-        match probes::ask(&host.name, 0) {
+        match probes::find_runtime(None, &host.name, 0) {
             Answer::Gone if was_away => return true,
             answer => was_away |= answer != Answer::Gone,
         }

@@ -27,18 +27,16 @@ const TUNING: &str = "Tuning";
 const TESTING: &str = "Testing";
 
 /// The options that are about single processes, or that a container cannot obey.
-const NOT_FOR_WHOLE: [&str; 24] = [
+const NOT_FOR_WHOLE: [&str; 22] = [
     "best",
     "spare_home",
     "home",
     "slurm",
-    "confine",
     "lock",
     "allowed",
     "processor",
     "no_write_behind",
     "survive",
-    "host_timeout",
     "checkpoint",
     "restart",
     "timeline",
@@ -89,6 +87,13 @@ pub(crate) struct Args {
     #[arg(long, value_name = "TIME", requires = "whole", value_parser = node::linger::parse)]
     #[arg(help_heading = WHERE, hide_short_help = true)]
     pub(crate) linger: Option<std::time::Duration>,
+    /// Get the changes of files that the host of --whole has kept after a failure
+    #[arg(long, requires = "whole", conflicts_with_all = ["command", "discard"])]
+    #[arg(help_heading = WHERE, hide_short_help = true)]
+    fetch: bool,
+    /// Drop those changes instead
+    #[arg(long, requires = "whole", conflicts_with = "command", help_heading = WHERE, hide_short_help = true)]
+    discard: bool,
     /// Start each program on the node where it finishes soonest
     #[arg(long, help_heading = WHERE, hide_short_help = true)]
     best: bool,
@@ -150,7 +155,7 @@ pub(crate) struct Args {
     /// Longest wait for a silent host whose guests would be lost, such as 90s, 2h or forever [default: 15m]
     #[arg(long, value_name = "TIME", value_parser = node::host_timeout::parse)]
     #[arg(help_heading = SAFETY, hide_short_help = true)]
-    host_timeout: Option<u64>,
+    pub(crate) host_timeout: Option<u64>,
     /// Write checkpoints of the whole job to FILE: from time to time, or at a signal
     #[arg(long, value_name = "FILE", requires = "checkpoint_when")]
     #[arg(help_heading = CHECKPOINTS, hide_short_help = true)]
@@ -227,7 +232,7 @@ pub(crate) struct Args {
     pub(crate) later_min: Option<u64>,
     /// The command and its arguments
     #[arg(
-        required_unless_present = "restart",
+        required_unless_present_any = ["restart", "fetch", "discard"],
         trailing_var_arg = true,
         value_name = "COMMAND",
         value_hint = clap::ValueHint::CommandWithArguments,
@@ -288,6 +293,15 @@ impl Args {
     /// The node of `--on`, unless it is a private one.
     pub(crate) fn named_host(&self) -> Option<&String> {
         self.on.as_ref().filter(|_| self.embedded.is_none())
+    }
+
+    /// Returns what a whole job does.
+    pub(crate) fn task(&self) -> whole::Task {
+        match (self.fetch, self.discard) {
+            (true, _) => whole::Task::Fetch,
+            (_, true) => whole::Task::Discard,
+            _ => whole::Task::Command,
+        }
     }
 
     /// Returns the host that a whole job is to run on.

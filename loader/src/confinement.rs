@@ -6,6 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use confine::grants::Grant;
 use confine::own_shm::SHM;
 use confine::{broker, domain, grants};
 use node::api::job_setup::{Confinement, Right};
@@ -17,12 +18,8 @@ use crate::args::Args;
 /// Number of the broker's socket in its process.
 const SOCKET: i32 = 3;
 
-/// Confines this process as the home `proxy`, which it is about to start, is to be. Returns the socket to the broker, too.
-pub(crate) fn begin(
-    args: &Args,
-    proxy: &Path,
-    stats: Option<&Path>,
-) -> anyhow::Result<(Confinement, UnixStream)> {
+/// Returns the grant of the working directory, and warns if that has the user's keys.
+pub(crate) fn working_directory() -> anyhow::Result<Grant> {
     let here = grants::of(".".as_ref(), Right::All)?;
     if std::env::var_os("HOME").is_some_and(|home| Path::new(&home).starts_with(&here.0)) {
         eprintln!(
@@ -30,6 +27,11 @@ pub(crate) fn begin(
             here.0.display()
         );
     }
+    Ok(here)
+}
+
+/// Returns what the options and the configuration give a job in directory `here`: files, and whether the network.
+pub(crate) fn wanted(args: &Args, here: &Grant) -> anyhow::Result<(Vec<Grant>, bool)> {
     let mut all = grants::usual();
     all.push(here.clone());
     let stored = Allow::of_user()?;
@@ -51,6 +53,17 @@ pub(crate) fn begin(
                 .collect::<Result<Vec<_>, _>>()?,
         );
     }
+    Ok((all, args.allow_net || stored.net))
+}
+
+/// Confines this process as the home `proxy`, which it is about to start, is to be. Returns the socket to the broker, too.
+pub(crate) fn begin(
+    args: &Args,
+    proxy: &Path,
+    stats: Option<&Path>,
+) -> anyhow::Result<(Confinement, UnixStream)> {
+    let here = working_directory()?;
+    let (mut all, net) = wanted(args, &here)?;
     let mut of_proxy = vec![grants::of(proxy, Right::Read)?];
     if let Some(stats) = stats.filter(|path| path.as_os_str() != "-") {
         File::options()
@@ -77,7 +90,7 @@ pub(crate) fn begin(
         .and_then(|cache| node::cache::private_directory(cache.join("confined")));
     let confinement = Confinement {
         grants: all,
-        net: args.allow_net || stored.net,
+        net,
         work: here.0,
         tmp: tmp.into(),
         shm: shm.map(Into::into),

@@ -50,7 +50,7 @@ pub fn main(version: &'static str) -> ! {
             let _ = error.print();
             exit(if error.use_stderr() { FAILED } else { 0 })
         });
-    if args.whole && !whole::is_within() {
+    if args.whole && (args.command.is_empty() || !whole::is_within()) {
         exit(
             whole_job::run(&args)
                 .inspect_err(|error| eprintln!("mosexec: {error:#}"))

@@ -1,17 +1,21 @@
 //! `--whole`: this process stays what it is, and stands for the command.
 
 use anyhow::ensure;
+use node::api::job_setup::Right;
 
 use crate::args::Args;
-use crate::proxy;
+use crate::{confinement, proxy};
 
 /// Runs the job, and returns its exit code.
 pub(crate) fn run(args: &Args) -> anyhow::Result<i32> {
     ensure!(
-        !proxy::is_within_ordinary_job(),
+        !proxy::is_within_ordinary_job() && !whole::is_within(),
         "mosexec --whole works only outside of a job of mosexec: start it there"
     );
     whole::run(&whole::Options {
+        task: args.task(),
+        timeout_s: args.host_timeout,
+        confined: args.confine.then(|| confined(args)).transpose()?,
         command: args.command.clone(),
         wanted: args.host_of_whole()?,
         programs: proxy::programs()?,
@@ -25,13 +29,21 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<i32> {
     })
 }
 
+fn confined(args: &Args) -> anyhow::Result<whole::Confined> {
+    confine::domain::check()?;
+    let (mut grants, net) = confinement::wanted(args, &confinement::working_directory()?)?;
+    // Files for output reach the job as pipes.
+    grants.retain(|(_, right)| *right != Right::Write);
+    Ok(whole::Confined { grants, net })
+}
+
 /// Runs the deputy of a container, if this program has been started as that.
 pub(crate) fn serve_if_deputy() -> Option<i32> {
-    let mut words = std::env::args_os();
-    words.next().filter(|name| name == whole::DEPUTY)?;
-    let served = whole::serve(&words.next().unwrap_or_default().to_string_lossy());
+    std::env::args_os()
+        .next()
+        .filter(|name| name == whole::DEPUTY)?;
     Some(
-        served
+        whole::serve()
             .inspect_err(|error| eprintln!("{error:#}"))
             .map_or(1, |()| 0),
     )

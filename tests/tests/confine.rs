@@ -69,6 +69,18 @@ impl Site {
 
 /// Returns how many attempts a hostile host has made, and which of them have succeeded.
 fn obtained(options: &[&str], faults: &str) -> Option<(usize, Vec<String>)> {
+    let (attempts, obtained, said) = meet_hostile_host(options, ("HOMENODE_FAULT", faults))?;
+    // The changes that home has refused count as those of the whole job.
+    let status = if options.contains(&"--whole") { 74 } else { 0 };
+    assert_eq!(said.status, status, "{said:?}");
+    Some((attempts, obtained))
+}
+
+/// The same with a `variable`, and also returns how mosexec has ended.
+fn meet_hostile_host(
+    options: &[&str],
+    variable: (&str, &str),
+) -> Option<(usize, Vec<String>, Said)> {
     let site = Site::new()?;
     for name in ["mosexec", "homenode-homeproxy"] {
         let program = mosexec().with_file_name(name);
@@ -115,7 +127,7 @@ fn obtained(options: &[&str], faults: &str) -> Option<(usize, Vec<String>)> {
     command
         .env("SEGMENT", segment)
         .env("CACHED", cached)
-        .env("HOMENODE_FAULT", faults);
+        .env(variable.0, variable.1);
     let said = Said::at_end_of(
         command
             .args(options)
@@ -126,13 +138,17 @@ fn obtained(options: &[&str], faults: &str) -> Option<(usize, Vec<String>)> {
     );
     let text = fs::read_to_string(site.path("work/obtained")).unwrap_or_default();
     assert!(
-        victim.wait().unwrap().success() && said.status == 0,
-        "{said:?} {text}"
+        victim.wait().unwrap().success()
+            && !site.path("escaped").exists()
+            && !site.path("outside/escaped").exists()
     );
-    let (attempts, obtained) = text.split_once(" attempts\n").unwrap();
+    let (attempts, obtained) = text
+        .split_once(" attempts\n")
+        .unwrap_or_else(|| panic!("{said:?} {text}"));
     Some((
         attempts.parse().unwrap(),
         obtained.lines().map(str::to_owned).collect(),
+        said,
     ))
 }
 
@@ -151,6 +167,30 @@ fn a_hostile_host_obtains_nothing_of_a_confined_job() {
             [""; 0],
             "{faults}"
         );
+    }
+}
+
+const WHOLE: [&str; 3] = ["--whole", "--linger", "0"];
+
+#[test]
+fn the_hostile_host_of_a_whole_job_obtains_all_or_under_confinement_nothing() {
+    if let Some((attempts, obtained)) = obtained(&WHOLE, "") {
+        assert_eq!(obtained.len(), attempts, "{obtained:?}");
+    }
+    let confined = obtained(&[&WHOLE[..], &["--confine"]].concat(), "");
+    assert_eq!(confined.unwrap_or_default().1, [""; 0]);
+}
+
+#[test]
+fn the_host_of_a_whole_job_is_given_up_when_it_breaks_a_rule() {
+    for (rule, why) in [
+        ("..", "a malformed message"),
+        ("../escaped", "a malformed message"),
+        ("window", "it has sent more output than it may"),
+    ] {
+        if let Some((.., said)) = meet_hostile_host(&WHOLE, ("BROKEN", rule)) {
+            assert!(said.status == 137 && said.stderr.contains(why), "{said:?}");
+        }
     }
 }
 

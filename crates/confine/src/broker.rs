@@ -47,7 +47,20 @@ pub fn make_directory(parent: &Path) -> anyhow::Result<PathBuf> {
 
 /// Serves the home proxy at the other end of `socket`, and then removes these `directories`.
 pub fn serve(socket: &UnixStream, programs: &Path, directories: &[PathBuf]) {
+    keep_while(directories, || start_runtimes(socket, programs));
+}
+
+/// Keeps a job's own `directories` while `work` runs, and then removes them.
+pub fn keep_while(directories: &[PathBuf], work: impl FnOnce()) {
     let _locks = Vec::from_iter(directories.iter().filter_map(|path| locked(path)));
+    work();
+    for directory in directories {
+        remove(directory);
+        directory.parent().into_iter().for_each(remove_abandoned);
+    }
+}
+
+fn start_runtimes(socket: &UnixStream, programs: &Path) {
     for line in BufReader::new(socket).lines().map_while(Result::ok) {
         let started = serde_json::from_str(&line)
             .map_err(anyhow::Error::from)
@@ -67,10 +80,6 @@ pub fn serve(socket: &UnixStream, programs: &Path, directories: &[PathBuf]) {
             }
             Err(error) => fdpass::send(socket.as_fd(), format!("{error:#}").as_bytes(), &[]),
         };
-    }
-    for directory in directories {
-        remove(directory);
-        directory.parent().into_iter().for_each(remove_abandoned);
     }
 }
 

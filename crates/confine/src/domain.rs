@@ -87,6 +87,19 @@ pub fn enter_outer(job: &Confinement, more: &[Grant]) -> anyhow::Result<()> {
     .context("confine the home proxy")
 }
 
+/// Confines this thread and its later ones as the deputy of a whole job is to be: to these `grants`, and without `net` to no TCP.
+///
+/// # Errors
+/// The kernel's.
+pub fn enter_as_deputy(grants: &[Grant], net: bool) -> anyhow::Result<()> {
+    sys::privileges::drop_all().context("drop capabilities")?;
+    let mut ruleset = strict().scope(Scope::Signal)?;
+    if !net {
+        ruleset = ruleset.handle_access(AccessNet::from_all(NEEDED))?;
+    }
+    restrict(ruleset, AccessFs::from_all(NEEDED), grants.iter()).context("confine the deputy")
+}
+
 /// Confines this process as the `job` is to be. Returns the listener of its filter: until that is served, no file can be opened.
 ///
 /// # Errors

@@ -141,7 +141,7 @@ fn inherited() -> Vec<Grant> {
 
 /// Grants, for lookups. They belong to inodes, as the rules of Landlock do: a file keeps its right under another name, and one that
 /// takes its place has none.
-pub(crate) struct Index(HashMap<(u64, u64), Vec<Right>>);
+pub struct Index(HashMap<(u64, u64), Vec<Right>>);
 
 fn inode(path: &Path) -> Option<(u64, u64)> {
     fs::symlink_metadata(path)
@@ -150,7 +150,8 @@ fn inode(path: &Path) -> Option<(u64, u64)> {
 }
 
 impl Index {
-    pub(crate) fn of(grants: &[Grant]) -> Index {
+    /// Looks up the files that the `grants` name now.
+    pub fn of(grants: &[Grant]) -> Index {
         let mut index: HashMap<_, Vec<_>> = HashMap::new();
         for (path, right) in grants {
             if let Some(inode) = inode(path.as_ref()) {
@@ -162,13 +163,18 @@ impl Index {
 
     /// Whether the job has the `wanted` right to this canonical path.
     pub(crate) fn allows(&self, path: &Path, wanted: Right) -> bool {
+        self.allows_below(path.ancestors().filter_map(inode), wanted)
+    }
+
+    /// The same for a file that is one of these `inodes`, and below the others. Each is a device and an inode number.
+    pub fn allows_below(&self, inodes: impl Iterator<Item = (u64, u64)>, wanted: Right) -> bool {
         let includes = |right: &Right| {
             *right == wanted
                 || *right == Right::All
                 || (*right, wanted) == (Right::Read, Right::List)
         };
-        path.ancestors()
-            .filter_map(|above| self.0.get(&inode(above)?))
+        inodes
+            .filter_map(|inode| self.0.get(&inode))
             .flatten()
             .any(includes)
     }

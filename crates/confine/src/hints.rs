@@ -45,10 +45,14 @@ const TOOLS: &[&[(&str, Right)]] = &[
     &[("/dev/ptmx", Right::All), ("/dev/pts", Right::All)],
 ];
 
+/// What a job has tried.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Denial {
+pub enum Denial {
+    /// Changing this file or directory.
     Write(PathBuf),
+    /// Reading it.
     Read(PathBuf),
+    /// Any socket of the network.
     Network,
     /// System V IPC, or message queues.
     Ipc,
@@ -77,17 +81,18 @@ impl Denial {
 
 /// The denials of a job.
 #[derive(Default)]
-pub(crate) struct Denials(BTreeSet<Denial>);
+pub struct Denials(BTreeSet<Denial>);
 
 impl Denials {
-    pub(crate) fn note(&mut self, denial: Denial) {
+    /// Records a denial.
+    pub fn note(&mut self, denial: Denial) {
         if self.0.len() < KEPT_MAX || denial.path().is_none() {
             self.0.insert(denial);
         }
     }
 
     /// Returns the lines for the user. The last one has the options, if any would help.
-    pub(crate) fn lines(&self, layout: &Layout, granted: &Index) -> Vec<String> {
+    pub fn lines(&self, layout: &Layout, granted: &Index) -> Vec<String> {
         let met = self
             .0
             .iter()
@@ -136,7 +141,7 @@ impl Denials {
 }
 
 /// Where the user's things are.
-pub(crate) struct Layout {
+pub struct Layout {
     home: PathBuf,
     /// The job's working directory.
     work: PathBuf,
@@ -155,7 +160,7 @@ impl Layout {
     }
 
     /// Of a job in directory `work` that has the environment of this process.
-    pub(crate) fn of(work: PathBuf) -> Layout {
+    pub fn of(work: PathBuf) -> Layout {
         let path_in = |variable| std::fs::canonicalize(std::env::var_os(variable)?).ok();
         let mut layout = Layout::new(path_in("HOME").unwrap_or_else(|| "/".into()), work);
         for variable in ["SSH_AUTH_SOCK", "XDG_RUNTIME_DIR", "XAUTHORITY"] {

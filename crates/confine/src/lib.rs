@@ -26,7 +26,7 @@ pub mod calls;
 pub mod domain;
 mod git_settings;
 pub mod grants;
-mod hints;
+pub mod hints;
 pub mod own_shm;
 pub mod supervisor;
 

@@ -14,6 +14,7 @@
 //! | `lacks.rs` | what a node can lack, with the remedy |
 //! | `compilers.rs` | which file a compiler works on |
 //! | `listen.rs` | listening to other nodes |
+//! | `probes.rs` | what the daemons know of a silent host |
 //! | `release.rs` | what to upgrade where releases of Homenode differ |
 //! | `supervisor_process.rs` | starting a runtime |
 //! | `resources/memory.rs`, `resources/cgroup.rs` | the node's memory: its limit, the free part, its growth |
@@ -31,6 +32,7 @@ pub mod host_timeout;
 pub mod lacks;
 pub mod linger;
 pub mod listen;
+pub mod probes;
 pub mod progress;
 pub mod release;
 pub mod resources;

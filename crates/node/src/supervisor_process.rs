@@ -15,6 +15,9 @@ use sys::proc_text::status_field;
 /// Longest log line that stays in one piece, in bytes.
 pub const LINE_BYTES_MAX: u64 = 64 * 1024;
 
+/// The signal at which the runtime of a container saves the changes that home lacks, and ends.
+pub const HOME_IS_GONE: i32 = nix::libc::SIGPWR;
+
 /// Starts the runtime among the `programs` with this setup. Returns its standard error as well, if
 /// it is captured.
 ///

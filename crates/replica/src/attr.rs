@@ -17,6 +17,12 @@ pub struct Time {
 }
 
 impl Time {
+    /// The mtime of an incomplete file: older than any of its sources. Some tools take 0 for a missing file.
+    pub const DATED_BACK: Time = Time {
+        seconds: 1,
+        nanos: 0,
+    };
+
     /// Returns the nanoseconds by which this time is later than `other`.
     pub fn nanos_after(self, other: Time) -> i128 {
         let nanos = |time: Time| i128::from(time.seconds) * 1_000_000_000 + i128::from(time.nanos);
@@ -52,6 +58,15 @@ pub enum Ownership {
     Foreign { access: u8, is_in_group: bool },
 }
 
+/// What a confined job may not do with a file.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Denied {
+    /// Reading its content, or its listing.
+    pub reading: bool,
+    /// Any change of the file, or of its entries.
+    pub writing: bool,
+}
+
 /// Extended attributes by their names.
 pub type Xattrs = BTreeMap<ByteBuf, ByteBuf>;
 
@@ -63,6 +78,8 @@ pub struct Attr {
     /// The permission bits.
     pub mode: u16,
     pub ownership: Ownership,
+    /// What `--confine` denies although the mode allows it.
+    pub denied: Denied,
     /// Id of the mount: no link or rename leads from one to another.
     pub mount: u64,
     pub device: u64,
@@ -92,15 +109,20 @@ impl Attr {
 
     /// Returns the permission bits with which a container's kernel grants what home would.
     pub fn shown_mode(&self) -> u16 {
+        // The kernel sends no opens, so only the mode can refuse one. Files that can be copied keep theirs.
+        let hidden = match self.kind {
+            Kind::File if self.denied.reading => 0o777,
+            _ => 0,
+        };
         let (access, shift) = match self.ownership {
-            Ownership::Own => return self.mode,
+            Ownership::Own => return self.mode & !hidden,
             Ownership::Lent { access } => (access, 6),
             Ownership::Foreign {
                 access,
                 is_in_group,
             } => (access, if is_in_group { 3 } else { 0 }),
         };
-        self.mode & !(7 << shift) | u16::from(access & 7) << shift
+        (self.mode & !(7 << shift) | u16::from(access & 7) << shift) & !hidden
     }
 }
 

@@ -13,6 +13,8 @@
 //! | `replica/names.rs`, `replica/writes.rs` | the job's changes |
 //! | `lock.rs`, `replica/locks.rs` | the locks that home holds for the job |
 //! | `replica/sending.rs`, `replica/updates.rs` | the log's way home, and home's answers |
+//! | `salvage.rs`, `replica/unmade.rs` | changes that home has not made, for a later job |
+//! | `replica/losses.rs` | the files that a failure concerns |
 #![forbid(unsafe_code)]
 
 mod attr;
@@ -24,11 +26,12 @@ mod messages;
 mod name;
 mod node;
 mod replica;
+pub mod salvage;
 
-pub use attr::{Attr, Kind, Ownership, Time, Version, Volume, Xattrs};
+pub use attr::{Attr, Denied, Kind, Ownership, Time, Version, Volume, Xattrs};
 pub use content::{CHUNK_BYTES, Extent, SpoolId};
 pub use lock::{Family, Level, Lock};
 pub use log::{Batch, Step};
 pub use messages::{Change, Found, Request, Seen, Seq, Update};
 pub use name::{Name, NodeId, Place};
-pub use replica::{Effect, Refusal, Replica, SetAttr, Stat};
+pub use replica::{Effect, Refusal, Replica, SetAttr, Stat, Unmade};

@@ -64,6 +64,8 @@ pub(crate) struct Log {
     /// The steps that are left of the entry that is being sent, and its number.
     pub(crate) steps: VecDeque<Step>,
     pub(crate) current: Seq,
+    /// Changes that have been sent, without the data of writes. Home has made each when it has applied the entry with that number.
+    pub(crate) unconfirmed: VecDeque<(Seq, Change)>,
     /// The last number that has been given out.
     pub(crate) head: Seq,
     /// Home may learn of the entries up to this one by other means, so none of them may be dropped.

@@ -75,6 +75,12 @@ pub enum Update {
     Settled(NodeId, Attr),
     /// After a conflict this file has another name and inode, and needs all that the job has written again.
     Diverted(NodeId),
+    /// A file that the job has created has this inode number.
+    Created(NodeId, u64),
+    /// A change of this file in the present batch has failed. The replica keeps the job's version.
+    Failed(NodeId),
+    /// The replica gives those versions up. Home's follow.
+    Withdrawn,
     /// The state of a mount.
     Volume(u64, Volume),
 }
@@ -143,4 +149,46 @@ pub enum Change {
     RefreshName(Place),
     /// The same for the attributes of a file.
     RefreshFile(NodeId),
+}
+
+impl Change {
+    /// Returns the file that it changes.
+    pub fn subject(&self) -> Option<NodeId> {
+        match self {
+            Change::Create { node, .. }
+            | Change::Link { node, .. }
+            | Change::Rename { node, .. }
+            | Change::Mode { node, .. }
+            | Change::Xattr { node, .. }
+            | Change::Sync(node) => Some(*node),
+            Change::Remove { file, .. }
+            | Change::Truncate { file, .. }
+            | Change::Write { file, .. }
+            | Change::Punch { file, .. }
+            | Change::Times { file, .. } => Some(file.node),
+            Change::Keep(_)
+            | Change::Release(_)
+            | Change::Unlock { .. }
+            | Change::RefreshName(_)
+            | Change::RefreshFile(_) => None,
+        }
+    }
+
+    /// Returns each name that it takes from a file, with the file.
+    pub(crate) fn departures(&self) -> Vec<(&Place, NodeId)> {
+        match self {
+            Change::Remove { place, file } => vec![(place, file.node)],
+            Change::Rename {
+                from,
+                to,
+                node,
+                replaced,
+                ..
+            } => {
+                let replaced = replaced.map(|other| (to, other.node));
+                replaced.into_iter().chain([(from, *node)]).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
 }

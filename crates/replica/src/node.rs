@@ -1,6 +1,6 @@
 //! One file of the replica.
 
-use crate::attr::{Attr, Kind, Version};
+use crate::attr::{Attr, Kind, Time, Version};
 use crate::content::Content;
 use crate::directory::Directory;
 use crate::lock::Lock;
@@ -61,6 +61,9 @@ pub(crate) struct Edits {
     pub(crate) is_kept: bool,
     /// Home's version, while that has the same content.
     pub(crate) settled: Option<Version>,
+    /// Its inode number at home, and the last mtime that home has confirmed.
+    pub(crate) ino_at_home: Option<u64>,
+    pub(crate) mtime_at_home: Option<Time>,
 }
 
 impl Node {

@@ -1,8 +1,10 @@
 //! The tree of files that a host knows, and the queries that it answers.
 
 mod locks;
+mod losses;
 mod names;
 mod sending;
+mod unmade;
 mod updates;
 mod writes;
 
@@ -17,6 +19,7 @@ use crate::log::{Entry, Log};
 use crate::messages::{Change, Found, Request, Seen, Seq};
 use crate::name::{Name, NodeId, Place};
 use crate::node::Node;
+pub use unmade::Unmade;
 pub use writes::SetAttr;
 
 /// The device of a file that a job has created, until the replica adopts home's values.
@@ -31,6 +34,8 @@ pub enum Refusal {
     Errno(i32),
     /// It has changed nothing, and is to be repeated when home has answered this request.
     Miss(Request),
+    /// It fails, because `--confine` does not let the job change this file.
+    Denied(NodeId),
 }
 
 type Answer<T> = Result<T, Refusal>;
@@ -87,6 +92,9 @@ pub struct Replica {
     settled: HashMap<NodeId, Attr>,
     /// Files without a name that the kernel or the log still refers to.
     orphans: HashSet<NodeId>,
+    /// Files of which home could not make a change, and their changes that have been sent. Nothing of them is dropped.
+    failed: HashSet<NodeId>,
+    failed_changes: Vec<Change>,
     /// The last entry that asks for an update again.
     refresh: Seq,
     newly_used: Vec<NodeId>,
@@ -107,6 +115,8 @@ impl Replica {
             unfinished: HashSet::default(),
             settled: HashMap::default(),
             orphans: HashSet::default(),
+            failed: HashSet::default(),
+            failed_changes: Vec::new(),
             refresh: 0,
             newly_used: Vec::new(),
             effects: Vec::new(),
@@ -321,7 +331,10 @@ impl Replica {
             self.orphans.remove(&id);
             return;
         };
-        if node.lookups > 0 || node.is_pending(self.log.applied) {
+        // Failed changes need the names of their directories.
+        let is_needed =
+            self.failed.contains(&id) || node.directory.is_some() && !self.failed.is_empty();
+        if node.lookups > 0 || node.is_pending(self.log.applied) || is_needed {
             self.orphans.insert(id);
             return;
         }
@@ -341,6 +354,7 @@ impl Replica {
     pub fn clean_spools(&self) -> Vec<(NodeId, Version, u64)> {
         let clean = self.nodes.iter().filter_map(|(id, node)| {
             let edits = node.edits.as_ref().filter(|edits| edits.writes == 0)?;
+            (!self.has_failed(*id)).then_some(())?;
             let version = edits
                 .settled
                 .filter(|_| edits.content.spool.is_some() && node.attr.nlink > 0)?;
@@ -354,7 +368,7 @@ impl Replica {
     /// Gives up one of the [`clean_spools`](Self::clean_spools): the file is read from home's version from now on.
     pub fn evict(&mut self, id: NodeId) {
         let edits = self.nodes.get_mut(&id).and_then(|node| node.edits.as_mut());
-        if let Some(edits) = edits.filter(|edits| edits.writes == 0)
+        if let Some(edits) = edits.filter(|edits| edits.writes == 0 && !self.failed.contains(&id))
             && let Some(version) = edits.settled
         {
             let former = std::mem::replace(&mut edits.content, Content::of(version));

@@ -7,6 +7,7 @@ mod signals;
 mod terminal;
 
 use std::ffi::OsString;
+use std::fs::File;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
@@ -16,8 +17,10 @@ use anyhow::{Context, bail};
 use nix::poll::PollFlags;
 
 use crate::console::{Console, FromLeader, ToLeader};
+use crate::deputy::Confined;
+use crate::job::{NOT_WRITTEN, Task};
 use crate::requests::{Reply, Request, Started};
-use crate::{local, threads};
+use crate::{journal, local, threads, untold};
 pub use hosts::Wanted;
 use inherit::Inheritance;
 use report::Waits;
@@ -26,12 +29,14 @@ use terminal::Terminal;
 
 /// Attempts to find a container that does not end at that moment.
 const ATTEMPTS: u32 = 10;
-/// The exit status instead of 0 if home has not taken all changes: `EX_IOERR` of sysexits(3).
-const NOT_WRITTEN: i32 = 74;
+/// The signals that end a job whose host is silent.
+const ENDING: [i32; 4] = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM];
 
 /// What the user asks for.
 #[derive(Debug)]
 pub struct Options {
+    /// What the job does.
+    pub task: Task,
     /// The program and its arguments.
     pub command: Vec<OsString>,
     /// The host.
@@ -40,6 +45,10 @@ pub struct Options {
     pub programs: PathBuf,
     /// For how long the container waits for the next job.
     pub linger: Duration,
+    /// Seconds for which a silent host is waited for, if an option sets that.
+    pub timeout_s: Option<u64>,
+    /// What the job may use under `--confine`.
+    pub confined: Option<Confined>,
     /// The option `-j`, and its number.
     pub jobs: Option<Option<u32>>,
     /// How often `-v` is given.
@@ -74,7 +83,7 @@ pub fn run(options: &Options) -> anyhow::Result<i32> {
         .map(report::open_statistics)
         .transpose()?;
     let (console, of_deputy) = UnixStream::pair().context("make a socket")?;
-    let (deputy, started) = submit(options, &inheritance, &of_deputy)?;
+    let (deputy, started, journal) = submit(options, &inheritance, &of_deputy)?;
     let signals = Signals::catch().context("prepare for signals")?;
     drop(of_deputy);
     let terminal = inheritance.release()?;
@@ -87,16 +96,23 @@ pub fn run(options: &Options) -> anyhow::Result<i32> {
         signals,
         terminal,
         waits,
+        host: started.host.clone(),
+        ignored: inheritance.spec.ignored,
+        silent_since: None,
+        interrupt: None,
         last: None,
     };
     let outcome = match job.follow() {
         Some(Reply::Ended(outcome)) => outcome,
         Some(Reply::Failed(why)) => bail!("--whole on {}: {why}", started.host),
         Some(Reply::Lost(lines)) => job.die(&lines),
-        _ => job.die(&[
-            "the job has ended with its deputy here: its latest changes of files may be missing"
-                .to_owned(),
-        ]),
+        _ => {
+            let first = format!(
+                "the job has ended with its deputy here, and its latest changes of files may be missing: {}",
+                untold::how_to_fetch(&started.host)
+            );
+            job.die(&[vec![first], untold::incomplete(&journal::repair(&journal))].concat())
+        }
     };
     inheritance.take_offsets(&outcome.exit.offsets);
     report::say(&outcome.problems);
@@ -108,6 +124,9 @@ pub fn run(options: &Options) -> anyhow::Result<i32> {
         stats,
     );
     let status = outcome.exit.status;
+    if status != 0 || options.verbose > 0 {
+        report::say(&outcome.hints);
+    }
     if libc::WIFSIGNALED(status) {
         job.signals.die_of(libc::WTERMSIG(status));
     }
@@ -122,7 +141,7 @@ fn submit(
     options: &Options,
     inheritance: &Inheritance,
     console: &UnixStream,
-) -> anyhow::Result<(UnixStream, Started)> {
+) -> anyhow::Result<(UnixStream, Started, File)> {
     let request = Request::Run {
         spec: Box::new(inheritance.spec.clone()),
         linger: options.linger,
@@ -132,10 +151,11 @@ fn submit(
         let deputy = hosts::connect(options)?;
         // From here on a signal may be meant for a handler of the job.
         let blocked = sys::signal_sets::block(signals::CAUGHT);
-        if let Ok((Reply::Started(started), _)) =
+        if let Ok((Reply::Started(started), mut journal)) =
             local::send(&deputy, &request, &files).and_then(|()| local::receive(&deputy))
+            && let Some(journal) = journal.pop()
         {
-            return Ok((deputy, started));
+            return Ok((deputy, started, journal.into()));
         }
         sys::signal_sets::block(blocked);
     }
@@ -149,6 +169,13 @@ struct Job {
     signals: Signals,
     terminal: Option<Terminal>,
     waits: Waits,
+    host: String,
+    /// The signals that the command has inherited as ignored.
+    ignored: u64,
+    /// Set while the user knows that the host is silent.
+    silent_since: Option<Instant>,
+    /// The last of the [`ENDING`] signals, and its time.
+    interrupt: Option<(i32, Instant)>,
     /// The deputy's last word.
     last: Option<Reply>,
 }
@@ -227,8 +254,24 @@ impl Job {
                 self.waits
                     .show(progress, sent_bytes, self.console.is_none())
             }
+            Some(Ok((Reply::Silent(silence, wait), _))) => {
+                let since = Instant::now().checked_sub(silence);
+                self.silent_since = Some(since.unwrap_or_else(Instant::now));
+                report::say(&[report::silence(&self.host, wait)]);
+                self.give_up_if_interrupted();
+            }
+            Some(Ok((Reply::Back, _))) => {
+                let silence = self.silent_since.take().map(|since| since.elapsed());
+                let silence = node::host_timeout::shown(silence.unwrap_or_default());
+                report::say(&[format!("{} is back after {silence}", self.host)]);
+            }
             last => {
-                (self.last, self.deputy) = (last.and_then(Result::ok).map(|(reply, _)| reply), None)
+                (self.last, self.deputy) =
+                    (last.and_then(Result::ok).map(|(reply, _)| reply), None);
+                // The container lives on for other jobs.
+                if self.unheard_interrupt().is_some() {
+                    self.console = None;
+                }
             }
         }
     }
@@ -260,7 +303,15 @@ impl Job {
             {
                 self.tell(&ToLeader::Resize(size));
             }
-            if self.console.is_none()
+            if ENDING.contains(&signal) && self.ignored & sys::signal_sets::of(signal) == 0 {
+                self.interrupt = Some((signal, Instant::now()));
+            }
+            let is_given_up = self.give_up_if_interrupted();
+            if self.silent_since.is_some() && signal == libc::SIGTSTP {
+                // The host would hear of it too late.
+                self.signals.stop(signal);
+            } else if !is_given_up
+                && self.console.is_none()
                 && self.deputy.is_some()
                 && [libc::SIGINT, libc::SIGQUIT, libc::SIGTERM].contains(&signal)
                 && self.waits.is_draining()
@@ -275,6 +326,17 @@ impl Job {
             }
         }
         has_continued
+    }
+
+    /// Returns the signal by which the user has tried to end the job since the host fell silent.
+    fn unheard_interrupt(&self) -> Option<i32> {
+        let (signal, at) = self.interrupt?;
+        (at >= self.silent_since?).then_some(signal)
+    }
+
+    fn give_up_if_interrupted(&self) -> bool {
+        let deputy = self.unheard_interrupt().and(self.deputy.as_ref());
+        deputy.is_some_and(|deputy| deputy.shutdown(std::net::Shutdown::Write).is_ok())
     }
 
     /// Stops as the command has, until somebody lets it continue.
@@ -292,6 +354,7 @@ impl Job {
     /// Ends as a process does whose node is lost.
     fn die(&mut self, lines: &[String]) -> ! {
         report::say(lines);
-        self.signals.die_of(libc::SIGKILL)
+        self.signals
+            .die_of(self.unheard_interrupt().unwrap_or(libc::SIGKILL))
     }
 }

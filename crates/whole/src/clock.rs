@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use nix::time::ClockId;
 use replica::Time;
+use rustix::fs::{Timespec, Timestamps};
 
 /// The largest difference that is waited out.
 pub(crate) const DIFFERENCE_MAX: Duration = Duration::from_secs(2);
@@ -44,4 +45,24 @@ pub(crate) fn complaint(seconds: f64) -> String {
          `timedatectl set-ntp true`",
         seconds.abs()
     )
+}
+
+/// Returns the argument of utimensat(2). Without an `atime` that stays, and without an `mtime` that becomes the present.
+pub(crate) fn timestamps(atime: Option<Time>, mtime: Option<Time>) -> Timestamps {
+    let spec = |time: Option<Time>, absent| {
+        time.map_or(
+            Timespec {
+                tv_sec: 0,
+                tv_nsec: absent,
+            },
+            |time| Timespec {
+                tv_sec: time.seconds,
+                tv_nsec: time.nanos.into(),
+            },
+        )
+    };
+    Timestamps {
+        last_access: spec(atime, rustix::fs::UTIME_OMIT),
+        last_modification: spec(mtime, rustix::fs::UTIME_NOW),
+    }
 }

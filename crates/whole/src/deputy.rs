@@ -1,13 +1,19 @@
 //! The deputy: the one process at home for all jobs of a container. It is mosexec's program under another name.
 
+mod contact;
 mod files;
+mod guard;
 mod history;
 mod jobs;
 mod launch;
 mod libraries;
 mod network;
+mod running;
 mod tools;
 
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::Write;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
@@ -15,22 +21,26 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use confine::grants::{Grant, Index};
+use confine::hints::Denial;
 use foldhash::HashMap;
 use nix::poll::PollFlags;
 use nix::sys::eventfd::{EfdFlags, EventFd};
+use node::api::job_setup::Right;
 use protocol::{Receiver, Traffic};
 use replica::Seq;
 use serde::{Deserialize, Serialize};
 use sys::limits;
 use sys::thread::lock;
 
+use crate::journal::Journal;
 use crate::mirror::Mirror;
 use crate::outbox::Outbox;
 use crate::requests::Started;
-use crate::sockets::Addresses;
+use crate::sockets::{Addresses, Endpoint};
 use crate::stream::{self, Stream};
 use crate::wire::{
-    self, Ending, JobId, Process, Progress, Question, StreamId, Ticket, ToHome, ToHost,
+    self, Ending, Flow, JobId, Process, Progress, Question, StreamId, Ticket, ToHome, ToHost,
 };
 use crate::{clock, threads};
 
@@ -45,7 +55,22 @@ const LAST_BYTES_WITHIN: Duration = Duration::from_secs(10);
 /// Most problems that wait for a job to tell them.
 const PROBLEMS_MAX: usize = 40;
 
-/// Its second argument, as JSON.
+/// Most bytes that wait for the link before the host is listened to again.
+const QUEUED_BYTES_MAX: usize = 64 << 20;
+/// Most bytes that all streams together have not passed on, and the bytes of theirs after which that is checked.
+const UNWRITTEN_BYTES_MAX: usize = 1 << 30;
+const CHECK_EVERY_BYTES: usize = 16 << 20;
+
+/// What a job under `--confine` may use.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Confined {
+    /// Files and directories.
+    pub grants: Vec<Grant>,
+    /// Whether it may use the network.
+    pub net: bool,
+}
+
+/// What it reads from its standard output, as JSON.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Setup {
     pub(crate) programs: PathBuf,
@@ -54,6 +79,9 @@ pub(crate) struct Setup {
     /// Name and key of this node, as tools know it.
     pub(crate) home: String,
     pub(crate) cluster: Option<String>,
+    /// Seconds for which a silent host is waited for, if the user has set that.
+    pub(crate) timeout_s: Option<u64>,
+    pub(crate) confined: Option<Confined>,
 }
 
 /// Who starts the host's runtime.
@@ -67,8 +95,21 @@ pub(crate) enum Way {
     Ssh(String),
 }
 
+impl Way {
+    /// Returns the name of the login's daemon.
+    fn daemon(&self) -> Option<&str> {
+        match self {
+            Way::Ssh(name) => Some(name),
+            Way::Embedded | Way::Cluster => None,
+        }
+    }
+}
+
 struct Deputy {
     setup: Setup,
+    journal: File,
+    /// The directory for temporary files of confined jobs.
+    temporary: Option<PathBuf>,
     began: Instant,
     /// Their lock comes before the mirror's.
     twins: network::Twins,
@@ -86,7 +127,18 @@ struct Deputy {
 struct State {
     /// What each job is told at its start. `None`: the container is not ready.
     ready: Option<Started>,
+    /// The pid of the host's runtime.
+    runtime: u32,
     applied: Seq,
+    /// See [`ToHome::Unsent`].
+    unsent: (Vec<(Seq, OsString)>, u64),
+    /// Whether the host keeps changes that did not reach home, and how often it has said so.
+    has_saved: bool,
+    savings: u64,
+    /// Since when the host is silent, and how long it is waited for, if the user is to know that.
+    silence: Option<(Instant, Duration)>,
+    /// Bytes of streams since their sum was last checked.
+    unchecked_bytes: usize,
     jobs: HashMap<JobId, Job>,
     streams: HashMap<StreamId, Arc<Stream>>,
     /// Connections that have no stream yet.
@@ -133,41 +185,56 @@ impl State {
         !self.is_closing && !self.is_ending && self.lost.is_none()
     }
 
+    /// Has all jobs tell these problems, or else the next one.
     fn add_problems(&mut self, problems: &[String]) {
-        let untold = self.jobs.is_empty().then_some(&mut self.untold);
-        for list in self
-            .jobs
-            .values_mut()
-            .map(|job| &mut job.problems)
-            .chain(untold)
-        {
-            list.extend(
-                problems
-                    .iter()
-                    .take(PROBLEMS_MAX.saturating_sub(list.len()))
-                    .cloned(),
-            );
+        if self.jobs.is_empty() {
+            self.leave_untold(problems);
         }
+        (self.jobs.values_mut()).for_each(|job| add_some(&mut job.problems, problems));
+    }
+
+    fn leave_untold(&mut self, problems: &[String]) {
+        add_some(&mut self.untold, problems);
     }
 }
 
-/// Runs the deputy with this `setup`. Standard input is its listening socket. It closes standard error when the container is ready.
+fn add_some(list: &mut Vec<String>, problems: &[String]) {
+    let room = PROBLEMS_MAX.saturating_sub(list.len());
+    list.extend(problems.iter().take(room).cloned());
+}
+
+/// Runs the deputy. Standard input is its listening socket, and standard output a file with its setup. It closes standard error when the container is ready.
 ///
 /// # Errors
 /// Why there is no container, and what to do.
-pub fn serve(setup: &str) -> anyhow::Result<()> {
+pub fn serve() -> anyhow::Result<()> {
     sys::process::close_from(3);
-    let setup: Setup = serde_json::from_str(setup).context("mosexec starts this program")?;
+    let setup = std::fs::read(crate::by_proc(&std::io::stdout())).unwrap_or_default();
+    let mut setup: Setup = serde_json::from_slice(&setup).context("mosexec starts this program")?;
+    shed_inheritance();
+    let journal = Journal::new().context("make the journal")?;
+    let make_temporary = |_: &_| confine::broker::make_directory(&std::env::temp_dir());
+    let temporary = setup.confined.as_ref().map(make_temporary).transpose()?;
+    let mut guard = guard::start(&journal.file, temporary.as_slice()).context("start the guard")?;
     let listener = UnixListener::from(std::io::stdin().as_fd().try_clone_to_owned()?);
     sys::process::discard(0..2)?;
-    shed_inheritance();
     let launched = launch::launch(&setup)?;
-    let (mirror, welcome) = files::begin(&setup)?;
+    let identity = blake3::hash(node::api::paths::machine().as_bytes()).into();
+    let grants = setup.confined.as_mut().map(|confined| {
+        let own = temporary.iter().map(|path| (path.into(), Right::All));
+        confined.grants.extend(own);
+        let entered = confine::domain::enter_as_deputy(&confined.grants, confined.net);
+        entered.map(|()| Index::of(&confined.grants))
+    });
+    let shared = journal.file.try_clone()?;
+    let (mirror, welcome) = files::begin(&setup, identity, journal, grants.transpose()?)?;
     let (sender, receiver) = launched.control;
     let traffic = Arc::<Traffic>::default();
     sender.count_in(Arc::clone(&traffic));
     let deputy = Arc::new(Deputy {
         setup,
+        journal: shared,
+        temporary,
         began: Instant::now(),
         twins: network::Twins::new()?,
         mirror: Mutex::new(mirror),
@@ -183,7 +250,7 @@ pub fn serve(setup: &str) -> anyhow::Result<()> {
     deputy.host.send(&ToHost::Welcome(Box::new(welcome)));
     deputy.with_mirror(|mirror| mirror.list_along("/".as_ref()));
     deputy.start("from-host", |deputy| deputy.lose(deputy.listen(receiver)))?;
-    let runtime = launched.runtime;
+    let mut runtime = launched.runtime;
     let log = runtime.await_lane(wire::LOG_LANE)?;
     log.0.count_in(Arc::clone(&deputy.traffic));
     deputy.start("from-log", |deputy| files::apply_log(deputy, log))?;
@@ -194,12 +261,20 @@ pub fn serve(setup: &str) -> anyhow::Result<()> {
     deputy.start("watch", files::watch)?;
     deputy.start("twins", network::serve)?;
     deputy.start("tools", tools::serve)?;
+    if deputy.setup.way != Way::Embedded {
+        let lanes = runtime.lanes.clone();
+        deputy.start("contact", move |deputy| contact::follow(deputy, &lanes))?;
+    }
     let stop = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?);
     let stopped = Arc::clone(&stop);
     deputy.start("accept", move |deputy| accept(deputy, &listener, &stopped))?;
     deputy.linger();
     stop.write(1)?;
     deputy.end();
+    for line in &lock(&deputy.state).untold {
+        // The guard has been killed.
+        let _ = writeln!(guard, "{}", node::api::job::shown(line));
+    }
     runtime.reap();
     Ok(())
 }
@@ -319,6 +394,7 @@ impl Deputy {
     fn listen(self: &Arc<Self>, mut receiver: Receiver) -> String {
         loop {
             while !receiver.is_ready() && files::prefetch(self) {}
+            self.host.drain_to(QUEUED_BYTES_MAX);
             let heard = wire::receive(&mut receiver).map_err(|error| error.to_string());
             if let Err(why) = heard.and_then(|messages| {
                 messages
@@ -335,6 +411,7 @@ impl Deputy {
             ToHome::Ready {
                 now,
                 cores,
+                pid,
                 processor,
             } => {
                 let ahead = now.nanos_after(clock::now());
@@ -345,6 +422,7 @@ impl Deputy {
                 let exceeds_home =
                     features(&processor).0 & !features(&sys::processor::features()).0 != 0;
                 self.change(|state| {
+                    state.runtime = pid;
                     state.ready = Some(Started {
                         host: self.setup.host.clone(),
                         cores,
@@ -353,19 +431,14 @@ impl Deputy {
                     })
                 });
             }
-            ToHome::Request(request) => files::answer(self, request),
+            ToHome::Request(request) => files::answer(self, request)?,
             ToHome::Fetch {
                 node,
                 index,
                 is_awaited,
             } => files::send_chunk(self, node, index, is_awaited),
             ToHome::Used(used) => lock(&self.mirror).note_used(&used),
-            ToHome::Stream(id, flow) => {
-                let stream = lock(&self.state).streams.get(&id).cloned();
-                if stream.is_some_and(|stream| !stream.receive(flow)) {
-                    return Err("it has sent more output than it may".to_owned());
-                }
-            }
+            ToHome::Stream(id, flow) => self.pass_on(id, flow)?,
             ToHome::Ask(ticket, question) => self.answer(ticket, question),
             ToHome::Network(notice) => self.twins.hear(self, notice),
             ToHome::Ended(id, ending) => self.change(|state| {
@@ -381,8 +454,59 @@ impl Deputy {
             ToHome::Processes(processes) => self.change(|state| {
                 (state.processes, state.listings) = (processes, state.listings + 1)
             }),
+            ToHome::Unsent(mut named, count) => {
+                named.truncate(crate::untold::NAMED_MAX);
+                lock(&self.state).unsent = (named, count);
+            }
+            ToHome::Saved { has_any, failure } => self.change(|state| {
+                let host = &self.setup.host;
+                let line = |why| {
+                    format!("{host} cannot keep the changes that are missing here: {why:.200}")
+                };
+                state.add_problems(failure.map(line).as_slice());
+                (state.has_saved, state.savings) = (has_any, state.savings + 1);
+            }),
+            ToHome::Denied(id) => {
+                let mut mirror = lock(&self.mirror);
+                let path = mirror.path(id);
+                mirror.note_denial(Denial::Write(path));
+            }
+            ToHome::Ping => self.host.send(&ToHost::Pong),
         }
         Ok(())
+    }
+
+    fn pass_on(&self, id: StreamId, flow: Flow) -> Result<(), String> {
+        let mut state = lock(&self.state);
+        if let Flow::Data { bytes, .. } = &flow {
+            state.unchecked_bytes += bytes.len() + stream::STEP_BYTES;
+        }
+        if state.unchecked_bytes > CHECK_EVERY_BYTES {
+            state.unchecked_bytes = 0;
+            let streams = state.streams.values();
+            if streams.map(|stream| stream.queued_bytes()).sum::<usize>() > UNWRITTEN_BYTES_MAX {
+                return Err("it has sent 1 GiB that nobody here reads".to_owned());
+            }
+        }
+        let stream = state.streams.get(&id).cloned();
+        drop(state);
+        match stream.is_some_and(|stream| !stream.receive(flow)) {
+            true => Err("it has sent more output than it may".to_owned()),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether the container's sockets may reach this address, or have a twin there.
+    fn may_use(&self, address: &Endpoint) -> bool {
+        self.setup
+            .confined
+            .as_ref()
+            .is_none_or(|confined| match address {
+                Endpoint::Internet(_) => confined.net,
+                Endpoint::Abstract(_) => false,
+                // The mirror decides.
+                Endpoint::File(_) => true,
+            })
     }
 
     fn answer(self: &Arc<Self>, ticket: Ticket, question: Question) {
@@ -395,6 +519,12 @@ impl Deputy {
             Question::TestLock(node, wanted) => self
                 .with_mirror(|mirror| mirror.test_lock(node, wanted))
                 .map_err(Into::into),
+            // The socket serves the container alone.
+            Question::Bind(_, binding) if !self.may_use(&binding.at) => Ok(None),
+            Question::Listen(twin) if self.setup.confined.is_some() && !self.twins.has(twin) => {
+                Ok(None)
+            }
+            Question::Connect { to, .. } if !self.may_use(&to) => Err(network::deny(self, &to)),
             Question::Bind(twin, binding) => self.twins.bind(twin, &binding).map(|()| None),
             Question::Listen(twin) => self.twins.listen(twin).map(|()| None),
             Question::Connect { kind, to, twin } => {

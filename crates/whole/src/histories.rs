@@ -2,6 +2,7 @@
 //! results. Messages are delayed at random.
 
 mod calls;
+mod hostile;
 mod pair;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use std::path::{Path, PathBuf};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
+use crate::saved::{Replayed, replay};
 use calls::Call;
 use pair::Pair;
 
@@ -66,9 +68,14 @@ fn assert_same(one: &Tree, other: &Tree, history: &[String]) {
     );
 }
 
+/// Directories that home has renamed within renamed ones, also above a second name of a file, and a rename that fails.
+const ONCE_FAILING: [u64; 3] = [1351, 1474, 1041];
+
 fn seeds(count: u64) -> impl Iterator<Item = (SmallRng, Vec<String>)> {
     let count = std::env::var("HISTORIES").map_or(count, |count| count.parse().unwrap());
-    (0..count).map(|seed| (SmallRng::seed_from_u64(seed), vec![format!("seed {seed}")]))
+    (0..count)
+        .chain(ONCE_FAILING)
+        .map(|seed| (SmallRng::seed_from_u64(seed), vec![format!("seed {seed}")]))
 }
 
 #[test]
@@ -125,6 +132,85 @@ fn after_changes_on_both_sides_at_once_the_next_job_sees_home() {
             history.append(&mut pair.problems);
             assert_same(&pair.tree(), &tree(home.path()), &history);
         }
+    }
+}
+
+/// Runs a job of so many `calls` in `home` and in a `plain` directory, and returns what the host saves when home is lost.
+fn crash_after(
+    calls: usize,
+    [home, plain]: [&Path; 2],
+    (random, history): (&mut SmallRng, &mut Vec<String>),
+) -> fs::File {
+    for _ in 0..30 {
+        let call = Call::random(random);
+        assert_eq!(call.make(home), call.make(plain));
+        history.push(format!("home: {call:?}"));
+    }
+    let mut pair = Pair::new(home);
+    pair.start_job();
+    for _ in 0..calls {
+        let call = Call::random(random);
+        let outcome = pair.call(&call);
+        assert_eq!(outcome, call.make(plain), "{history:#?}");
+        history.extend(outcome.is_ok().then(|| format!("job: {call:?}")));
+        history.extend(pair.step(random));
+    }
+    pair.crash()
+}
+
+fn fetch(saved: &fs::File, home: &Path) -> Replayed {
+    let mut told = Replayed::default();
+    replay(saved, home, "host", &mut told);
+    told
+}
+
+#[test]
+fn after_a_crash_at_any_moment_a_fetch_completes_the_job() {
+    for (mut random, mut history) in seeds(200) {
+        let (home, plain) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (paths, calls) = ([home.path(), plain.path()], random.random_range(1..120));
+        let saved = crash_after(calls, paths, (&mut random, &mut history));
+        // A fetch may be cut short, too, and is repeated then.
+        for _ in 0..2 {
+            let told = fetch(&saved, home.path());
+            history.push(format!("{told:?}"));
+            assert_same(&tree(home.path()), &tree(plain.path()), &history);
+            assert!(
+                told.conflicts.is_empty() && told.errors.is_empty(),
+                "{history:#?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_fetch_destroys_nothing_that_home_has_written_since() {
+    for (mut random, mut history) in seeds(100) {
+        let (home, plain) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let saved = crash_after(60, [home.path(), plain.path()], (&mut random, &mut history));
+        let files = tree(home.path())
+            .into_keys()
+            .map(|path| home.path().join(path));
+        let mut words = Vec::new();
+        for (number, path) in files.filter(|path| path.is_file()).enumerate() {
+            if random.random_bool(0.5) {
+                let word = format!("<{number}>");
+                let call = Call::Write(path.clone(), None, word.clone().into());
+                call.make(home.path()).unwrap();
+                // The kernel's clock for files ticks too slowly for this test.
+                let later = std::time::SystemTime::now() + std::time::Duration::from_secs(1);
+                fs::File::open(path).unwrap().set_modified(later).unwrap();
+                words.push(word);
+            }
+        }
+        history.push(format!("{:?}", fetch(&saved, home.path())));
+        let all = Vec::from_iter(
+            tree(home.path())
+                .into_values()
+                .flat_map(|(.., content)| content),
+        );
+        let text = String::from_utf8_lossy(&all);
+        assert!(words.iter().all(|word| text.contains(word)), "{history:#?}");
     }
 }
 

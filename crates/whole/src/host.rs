@@ -4,10 +4,12 @@ mod calls;
 mod chunks;
 mod command;
 mod container;
+mod fetch;
 mod files;
 mod fuse;
 mod init;
 mod jobs;
+mod keeper;
 mod leader;
 mod locks;
 mod network;
@@ -16,29 +18,36 @@ mod processes;
 mod pty;
 mod questions;
 mod root;
+mod siblings;
 mod spool;
 mod upload;
 
 use std::sync::{Arc, mpsc};
 
 use anyhow::{Context, bail, ensure};
-use nix::sys::signal::SigSet;
+use nix::sys::signal::{SigSet, Signal};
+use node::supervisor_process::HOME_IS_GONE;
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use protocol::{Kind, Lane, LaneError, Receiver, Sender};
+use replica::{Unmade, Update};
 use sys::limits;
 use sys::process::Ids;
+use sys::thread::lock;
 
 use crate::outbox::Outbox;
+use crate::saved::Shelf;
 use crate::wire::{self, ToHome, ToHost};
 use crate::{clock, threads};
 use container::Container;
 use files::Files;
 use jobs::{Jobs, Order};
+use keeper::Keeper;
 use locks::Locks;
 use network::Network;
 use prefetch::Hint;
 use processes::Processes;
 use questions::Questions;
+use siblings::Siblings;
 
 /// What the container's processes get from this one.
 struct Services {
@@ -47,6 +56,8 @@ struct Services {
     questions: Arc<Questions>,
     locks: Arc<Locks>,
     network: Arc<Network>,
+    keeper: Arc<Keeper>,
+    siblings: Siblings,
 }
 
 impl Services {
@@ -61,7 +72,7 @@ impl Services {
 }
 
 /// Makes a container, and serves it until home ends it or is lost. `connect` opens a lane to home. After one of the
-/// blocked signals `closing` the container takes no further jobs.
+/// blocked signals `closing` the container takes no further jobs. [`HOME_IS_GONE`] has it give home up.
 ///
 /// Call it before there are threads. A process that has changed its user still needs its capabilities, which it loses here.
 ///
@@ -76,6 +87,8 @@ pub fn run(
         setup.whole == Some(wire::VERSION),
         "it has another release of Homenode: install the same one on both machines"
     );
+    let signals = closing | Signal::try_from(HOME_IS_GONE)?;
+    signals.thread_block().context("block signals")?;
     let mut container = Container::start(Ids {
         uid: setup.uid,
         gid: setup.gid,
@@ -104,14 +117,19 @@ pub fn run(
         },
     )?;
     prefetch::start(&files)?;
-    let outbox = Arc::clone(&home);
+    let shelf = Shelf::new(setup, welcome.identity);
+    let keeper = Arc::new(Keeper::new(&files, shelf, container.pidfd()?));
+    let (outbox, own) = (Arc::clone(&home), Arc::clone(&keeper));
     threads::spawn("closing", move || {
-        _ = closing.wait().map(|_| outbox.send(&ToHome::Closing))
+        while signals.wait().is_ok_and(|signal| closing.contains(signal)) {
+            outbox.send(&ToHome::Closing);
+        }
+        own.lose_home();
     })?;
     let (orders, inbox) = mpsc::channel();
     let listen = {
-        let (files, orders) = (Arc::clone(&files), orders.clone());
-        move || listen(first.collect(), receiver, &files, &orders)
+        let (files, keeper, orders) = (Arc::clone(&files), Arc::clone(&keeper), orders.clone());
+        move || listen(first.collect(), receiver, (&files, &keeper), &orders)
     };
     threads::spawn("from-home", listen)?;
     container.describe_home(&welcome)?;
@@ -119,7 +137,11 @@ pub fn run(
     let entered = container.await_root()?;
     let questions = Arc::new(Questions::new(&home));
     let services = Arc::new(Services {
-        processes: Arc::new(Processes::new(entered.proc.into())),
+        processes: Arc::clone(
+            (keeper.processes).get_or_init(|| Arc::new(Processes::new(entered.proc.into()))),
+        ),
+        siblings: Siblings::join(&files, &keeper)?,
+        keeper: Arc::clone(&keeper),
         locks: Locks::start(&files, &questions)?,
         network: Network::start(&files, &questions, entered.factory.into())
             .context("set up the container's network")?,
@@ -133,13 +155,26 @@ pub fn run(
             _ => own.network.serve(call),
         }
     })?;
-    upload::start(&files, &services.processes, log)?;
+    upload::start(&services, log)?;
+    keeper.tell_saved(None);
     home.send(&ToHome::Ready {
         now: clock::now(),
         cores: cores(),
+        pid: std::process::id(),
         processor: sys::processor::features(),
     });
-    Jobs::new(container, services, kernel, orders)?.run(inbox);
+    let jobs = Jobs::new(container, services, kernel, orders)?;
+    // This thread must never wait for the kernel's FUSE: its end tells the init that this process is killed.
+    let (running, ended) = mpsc::channel::<()>();
+    threads::spawn("jobs", move || {
+        jobs.run(inbox);
+        drop(running);
+    })?;
+    while ended.recv().is_ok() {}
+    keeper.save_rest();
+    if lock(&files.state).is_lost {
+        return Ok(());
+    }
     home.send(&ToHome::Drained);
     files.chunks.flush();
     files.retire_spools(true);
@@ -172,7 +207,7 @@ fn open_lane(
 fn listen(
     mut messages: Vec<ToHost>,
     mut receiver: Receiver,
-    files: &Arc<Files>,
+    (files, keeper): (&Arc<Files>, &Keeper),
     orders: &mpsc::Sender<Order>,
 ) {
     // Sending fails only while this process ends.
@@ -180,6 +215,10 @@ fn listen(
     loop {
         for message in messages {
             match message {
+                ToHost::Update(Update::Withdrawn) => {
+                    order(Order::Save(keeper.snapshot(Unmade::Failed)));
+                    files.update(Update::Withdrawn);
+                }
                 ToHost::Update(update) => files.update(update),
                 ToHost::Answered(request) => files.resume(|other| *other == request, Ok(())),
                 ToHost::Acknowledged(seq) => files.acknowledge(seq),
@@ -191,9 +230,10 @@ fn listen(
                 ToHost::Network(news) => order(Order::Network(news)),
                 ToHost::List => order(Order::List),
                 ToHost::End => order(Order::End),
-                ToHost::Welcome(_) => {}
+                ToHost::Welcome(_) | ToHost::Pong => {}
             }
         }
+        files.note_heard();
         if files.has_stale() {
             order(Order::Invalidate);
         }
@@ -202,6 +242,5 @@ fn listen(
             Err(error) => break tracing::debug!("home is lost: {error}"),
         }
     }
-    files.lose_home();
-    order(Order::End);
+    keeper.lose_home();
 }

@@ -1,4 +1,8 @@
 //! A job as mosexec describes it, and how it has ended.
+#![expect(
+    missing_docs,
+    reason = "public only for the tests' hostile host and fuzzer"
+)]
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -12,23 +16,43 @@ pub(crate) const WORD_BYTES_MAX: usize = 2 << 20;
 /// Most open files that a job inherits.
 pub(crate) const FILES_MAX: usize = 1024;
 
+/// The exit status if Homenode itself fails, as of env(1).
+pub(crate) const FAILED: i32 = 125;
+/// The exit status instead of 0 if home has not taken all changes: `EX_IOERR` of sysexits(3).
+pub(crate) const NOT_WRITTEN: i32 = 74;
+
+/// What a job does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Task {
+    /// It runs its command.
+    Command,
+    /// It makes the changes of earlier jobs that did not reach home.
+    Fetch,
+    /// It drops those.
+    Discard,
+}
+
 /// All that the command inherits.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Spec {
-    pub(crate) command: Vec<OsString>,
-    pub(crate) environment: Vec<(OsString, OsString)>,
-    pub(crate) directory: OsString,
-    pub(crate) umask: u32,
+pub struct Spec {
+    pub task: Task,
+    /// What the user calls the host.
+    pub host: String,
+    pub is_confined: bool,
+    pub command: Vec<OsString>,
+    pub environment: Vec<(OsString, OsString)>,
+    pub directory: OsString,
+    pub umask: u32,
     /// Soft and hard limits, by the numbers of getrlimit(2).
-    pub(crate) limits: Vec<(u64, u64)>,
-    pub(crate) nice: i32,
+    pub limits: Vec<(u64, u64)>,
+    pub nice: i32,
     /// Sets of signals, as in [`sys::signal_sets`].
-    pub(crate) blocked: u64,
-    pub(crate) ignored: u64,
-    pub(crate) files: Vec<Inherited>,
-    pub(crate) terminal: Option<Terminal>,
+    pub blocked: u64,
+    pub ignored: u64,
+    pub files: Vec<Inherited>,
+    pub terminal: Option<Terminal>,
     /// The option `-j`, and its number.
-    pub(crate) jobs: Option<Option<u32>>,
+    pub jobs: Option<Option<u32>>,
 }
 
 impl Spec {
@@ -60,14 +84,14 @@ impl Spec {
 
 /// An open file, and the descriptors that the command has for it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Inherited {
-    pub(crate) numbers: Vec<i32>,
-    pub(crate) source: Source,
+pub struct Inherited {
+    pub numbers: Vec<i32>,
+    pub source: Source,
 }
 
 /// How the container gets an open file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Source {
+pub enum Source {
     /// It is the job's pseudoterminal.
     Terminal,
     /// It is opened again. Home's file gets the offset at which the job leaves it.
@@ -82,7 +106,7 @@ pub(crate) enum Source {
 
 /// The kinds of relayed streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Channel {
+pub enum Channel {
     /// Carries the [messages](crate::console) between mosexec and the job's leader.
     Console,
     /// The job reads a pipe.
@@ -99,19 +123,19 @@ pub(crate) enum Channel {
 
 /// The terminal of mosexec.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct Terminal {
-    pub(crate) modes: Modes,
-    pub(crate) size: Size,
-    pub(crate) is_controlling: bool,
+pub struct Terminal {
+    pub modes: Modes,
+    pub size: Size,
+    pub is_controlling: bool,
 }
 
 /// The end of a job's first process.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Exit {
+pub struct Exit {
     /// As of waitpid(2).
-    pub(crate) status: i32,
+    pub status: i32,
     /// Of the processes that have been waited for.
-    pub(crate) cpu: Duration,
+    pub cpu: Duration,
     /// The offset of each [`Source::Path`].
-    pub(crate) offsets: Vec<Option<u64>>,
+    pub offsets: Vec<Option<u64>>,
 }

@@ -7,6 +7,7 @@
 //! | the *deputy*, at home | `deputy`, `mirror` | one for each container: serves files and streams, and lingers |
 //! | the runtime, on the host | `host` | serves the container's root, sends the log, starts jobs |
 //! | all | `wire`, `local`, `requests`, `console`, `job`, `view`, `record`, `sockets` | messages |
+//! | after a failure | `journal`, `untold`, `saved` | incomplete files, messages that wait, changes that did not reach home |
 //! | both ends | `stream`, `outbox`, `window`, `clock`, `threads` | relaying and pacing |
 #![forbid(unsafe_code)]
 
@@ -14,24 +15,29 @@ mod client;
 mod clock;
 mod console;
 mod deputy;
+pub mod fuzzing;
 #[cfg(test)]
 mod histories;
 pub mod host;
 mod job;
+mod journal;
 mod local;
 mod mirror;
 mod outbox;
 mod record;
 mod requests;
+mod saved;
 mod sockets;
 mod stream;
 mod threads;
+mod untold;
 mod view;
 mod window;
-mod wire;
+pub mod wire;
 
 pub use client::{Options, Wanted, is_within, run};
-pub use deputy::{DEPUTY, serve};
+pub use deputy::{Confined, DEPUTY, serve};
+pub use job::Task;
 pub use requests::{Container, Description, containers};
 
 /// A directory with more subdirectories is a collection of unrelated things, such as packages. Prefetching does not pass through it.

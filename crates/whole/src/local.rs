@@ -35,7 +35,7 @@ pub(crate) fn receive<T: DeserializeOwned>(
     let mut lengths = [[0; 4]; 2];
     socket.read_exact(lengths.as_flattened_mut())?;
     let [bytes, count] = lengths.map(|length| u32::from_le_bytes(length) as usize);
-    if bytes > BYTES_MAX || count > 2 * crate::job::FILES_MAX {
+    if bytes > BYTES_MAX || count > 3 * crate::job::FILES_MAX {
         return Err(ErrorKind::InvalidData.into());
     }
     let mut encoded = vec![0; bytes];

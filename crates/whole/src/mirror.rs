@@ -2,6 +2,7 @@
 //!
 //! Every path is made of checked names and opened without following links, so a replica reaches only what it has been shown.
 
+mod access;
 mod apply;
 mod conflicts;
 mod content;
@@ -10,18 +11,24 @@ mod listing;
 mod locks;
 mod sockets;
 mod status;
+mod unfinished;
 mod watch;
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use confine::grants::Index;
+use confine::hints::Denials;
 use foldhash::{HashMap, HashSet};
 use replica::{Found, Kind, Name, NodeId, Place, Seq, Update};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::io::{Errno, Result};
 
 use crate::by_proc;
+use crate::journal::Journal;
+pub(crate) use conflicts::conflict_names;
+pub(crate) use status::kind_of;
 use status::{Identity, Rights, Stamp, Status};
 
 /// Directories of the root that a container has for itself.
@@ -30,6 +37,9 @@ pub(crate) const OWN_DIRECTORIES: [&str; 3] = ["proc", "sys", "dev"];
 const DEPTH_MAX: usize = 4096;
 /// Most directories that stay open between two calls of [`Mirror::finish`].
 const OPEN_MAX: usize = 128;
+/// Most records of missing names, and of failed changes.
+const MISSING_MAX: usize = 500_000;
+const FAILURES_MAX: usize = 500_000;
 
 /// A file that the replica knows.
 struct Known {
@@ -42,8 +52,6 @@ struct Known {
     names: Vec<Place>,
     /// The last name that it has lost.
     former: Option<Place>,
-    /// Whether the job has written it, and not set its times yet.
-    is_unfinished: bool,
     listing: Option<Box<Listing>>,
 }
 
@@ -76,6 +84,9 @@ pub(crate) struct Mirror {
     /// The host's name, for the names of conflicting files.
     host: String,
     rights: Rights,
+    /// What a confined job may use, and what it has been denied.
+    grants: Option<Index>,
+    denials: Denials,
     nodes: HashMap<NodeId, Known>,
     by_identity: HashMap<Identity, NodeId>,
     next_node: u64,
@@ -88,7 +99,10 @@ pub(crate) struct Mirror {
     prefetch: listing::Prefetch,
     readers: content::Readers,
     applying: apply::Applying,
+    unfinished: unfinished::Unfinished,
     conflicts: conflicts::Conflicts,
+    /// Names that have been recorded as missing.
+    missing: usize,
     locks: locks::Locks,
     applied: Seq,
     updates: Vec<Update>,
@@ -96,7 +110,12 @@ pub(crate) struct Mirror {
 
 impl Mirror {
     /// Begins a record of the files below `root`. Returns it with that directory.
-    pub(crate) fn new(root: &std::path::Path, host: &str) -> Result<(Mirror, Found)> {
+    pub(crate) fn new(
+        root: &std::path::Path,
+        host: &str,
+        journal: Journal,
+        grants: Option<Index>,
+    ) -> Result<(Mirror, Found)> {
         let root = rustix::fs::open(
             root,
             OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
@@ -105,8 +124,10 @@ impl Mirror {
         let status = Status::of(&root)?;
         let mut mirror = Mirror {
             root: Arc::new(root),
-            host: host.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_"),
-            rights: Rights::of_process(),
+            host: host.to_owned(),
+            rights: Rights::of_process(grants.is_some()),
+            grants,
+            denials: Denials::default(),
             nodes: HashMap::default(),
             by_identity: HashMap::default(),
             next_node: NodeId::ROOT.0,
@@ -117,7 +138,9 @@ impl Mirror {
             prefetch: listing::Prefetch::default(),
             readers: content::Readers::default(),
             applying: apply::Applying::default(),
+            unfinished: unfinished::Unfinished::new(journal),
             conflicts: conflicts::Conflicts::default(),
+            missing: 0,
             locks: locks::Locks::default(),
             applied: 0,
             updates: Vec::new(),
@@ -157,6 +180,24 @@ impl Mirror {
             .extend(gone.chunks(4096).map(|ids| Update::Gone(ids.to_vec())));
         self.open_directories.clear();
         std::mem::take(&mut self.updates)
+    }
+
+    /// Says what the replica has made the record grow beyond its limits by. All else in it stands for a file on the disk.
+    pub(crate) fn excess(&mut self) -> Option<String> {
+        if self.missing > MISSING_MAX {
+            // Listings may have been completed since.
+            let listings = self.nodes.values().filter_map(|it| it.listing.as_deref());
+            let entries = listings.flat_map(|listing| listing.entries.values());
+            self.missing = entries.filter(|id| id.is_none()).count();
+            if self.missing > MISSING_MAX / 2 {
+                return Some(format!(
+                    "it has looked for {} missing names in directories that cannot be listed",
+                    self.missing
+                ));
+            }
+        }
+        let failures = self.conflicts.len();
+        (failures > FAILURES_MAX).then(|| format!("home could not make {failures} of its changes"))
     }
 
     /// Returns the path that a file has, or has had last.
@@ -216,6 +257,7 @@ impl Mirror {
             true => listing.entries.remove(&place.name),
             false => listing.entries.insert(place.name.clone(), id),
         };
+        self.missing += usize::from(id.is_none() && !listing.is_complete && former != Some(None));
         if let Some((former, known)) = former
             .flatten()
             .and_then(|id| Some((id, self.nodes.get_mut(&id)?)))
@@ -234,6 +276,8 @@ impl Mirror {
 
     /// Records a file under the `id` that the replica has given it, or under a new one.
     fn add(&mut self, id: Option<NodeId>, status: &Status) -> NodeId {
+        let (_, ino) = status.identity.inode();
+        self.updates.extend(id.map(|id| Update::Created(id, ino)));
         let id = id.unwrap_or_else(|| {
             self.next_node += 1;
             NodeId(self.next_node - 1)
@@ -245,7 +289,6 @@ impl Mirror {
             written: 0,
             names: Vec::new(),
             former: None,
-            is_unfinished: false,
             listing: (status.identity.kind == Kind::Directory).then(Box::default),
         };
         self.nodes.insert(id, known);
@@ -268,6 +311,7 @@ impl Mirror {
             }
             self.watches.audited.remove(&id);
             self.readers.close(id);
+            self.unfinished.end(id);
         }
     }
 
@@ -398,7 +442,9 @@ impl Mirror {
             Some(id) => *id,
             None => self.add(None, status),
         });
-        if self.entry(place) != Some(id) {
+        // Of several names this one is known to lead to the file.
+        let is_other_name = |id| self.place(id).is_ok_and(|last| last != *place);
+        if self.entry(place) != Some(id) || id.is_some_and(is_other_name) {
             self.set_entry(place, id);
         }
         if let Some((id, status)) = id.zip(status) {
@@ -417,16 +463,21 @@ impl Mirror {
             return;
         };
         let former = std::mem::replace(&mut known.stamp, status.stamp);
+        self.watches
+            .audited
+            .extend(status.has_aliases().then_some(id));
         if self.applying.is_changing(id) {
             return;
         }
         known.epoch = known.epoch.wrapping_add(1);
         if (former.size, former.mtime) != (status.stamp.size, status.stamp.mtime) {
-            (known.written, known.is_unfinished) = (known.epoch, false);
+            known.written = known.epoch;
+            self.unfinished.end(id);
         }
-        // It fails if the file is gone, which is found next.
-        if let Ok(found) = self.describe(id, status) {
-            self.updates.push(Update::Changed(found));
+        match self.describe(id, status) {
+            Ok(found) => self.updates.push(Update::Changed(found)),
+            // It is not at its last name any more. Wherever it is found next, the change is news.
+            Err(_) => _ = self.known_mut(id).map(|known| known.stamp = former),
         }
     }
 

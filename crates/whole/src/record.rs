@@ -1,4 +1,8 @@
 //! A record lock, as `struct flock` of fcntl(2) describes it.
+#![expect(
+    missing_docs,
+    reason = "public only for the tests' hostile host and fuzzer"
+)]
 
 use std::os::fd::AsFd;
 
@@ -15,12 +19,12 @@ const TYPES: [(Level, i32); 3] = [
 ];
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Record {
-    pub(crate) level: Level,
-    pub(crate) start: i64,
+pub struct Record {
+    pub level: Level,
+    pub start: i64,
     /// 0: up to the end of the file, wherever that is.
-    pub(crate) length: i64,
-    pub(crate) owner: i32,
+    pub length: i64,
+    pub owner: i32,
 }
 
 fn level(kind: i16) -> Option<Level> {

@@ -33,10 +33,15 @@ pub(crate) enum Request {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Reply {
-    /// The first one. Without it the job has not begun, and may be given to another container.
+    /// The first one. Without it the job has not begun, and may be given to another container. Comes with the [journal](crate::journal).
     Started(Started),
     /// With the bytes that have gone to the host since the job's start.
     Progress(Progress, u64),
+    /// The host has been silent for the first time, and is waited for the second in all. If the client shuts its socket down now,
+    /// the job is given up.
+    Silent(Duration, Duration),
+    /// It is heard again.
+    Back,
     Ended(Box<Outcome>),
     /// The command could not be started.
     Failed(String),
@@ -54,6 +59,8 @@ pub(crate) struct Started {
     pub(crate) exceeds_home: bool,
     /// Changes of earlier jobs' daemons that home could not make.
     pub(crate) problems: Vec<String>,
+    /// Whether the host keeps changes of earlier jobs.
+    pub(crate) has_saved: bool,
 }
 
 /// The end of a job. Figures include the container's other jobs of that time.
@@ -62,6 +69,8 @@ pub(crate) struct Outcome {
     pub(crate) exit: Exit,
     /// Changes and output that home could not take as they were.
     pub(crate) problems: Vec<String>,
+    /// What `--confine` has denied.
+    pub(crate) hints: Vec<String>,
     /// See [`Ending`](crate::wire::Ending).
     pub(crate) waited: Duration,
     pub(crate) misses: u64,
@@ -115,19 +124,22 @@ pub(crate) fn connect(name: &str) -> io::Result<UnixStream> {
     check_peer(&socket).map(|()| socket)
 }
 
+/// Returns the rest of each abstract name of a socket that begins with `prefix`.
+pub(crate) fn abstract_names(prefix: &str) -> io::Result<BTreeSet<String>> {
+    let sockets = sys::proc_text::bytes("/proc/net/unix")?;
+    let rest = |line: &str| Some(line.rsplit_once(" @")?.1.strip_prefix(prefix)?.to_owned());
+    Ok(String::from_utf8_lossy(&sockets)
+        .lines()
+        .filter_map(rest)
+        .collect())
+}
+
 /// Returns this user's containers that have started.
 ///
 /// # Errors
 /// `/proc` cannot be read.
 pub fn containers() -> anyhow::Result<Vec<Container>> {
-    let sockets =
-        sys::proc_text::bytes("/proc/net/unix").context("look for containers in /proc/net/unix")?;
-    let sockets = String::from_utf8_lossy(&sockets);
-    let names = BTreeSet::from_iter(
-        sockets
-            .lines()
-            .filter_map(|line| line.rsplit_once(" @")?.1.strip_prefix(NAME)),
-    );
+    let names = abstract_names(NAME).context("look for containers in /proc/net/unix")?;
     let describe = |name: &str| -> io::Result<Container> {
         let socket = connect(name)?;
         socket.set_read_timeout(Some(ANSWER_WITHIN))?;
@@ -139,7 +151,7 @@ pub fn containers() -> anyhow::Result<Vec<Container>> {
     };
     Ok(names
         .into_iter()
-        .filter_map(|name| describe(name).ok())
+        .filter_map(|name| describe(&name).ok())
         .collect())
 }
 

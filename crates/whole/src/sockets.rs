@@ -1,5 +1,9 @@
 //! What home and a container say about sockets. A job's sockets are the host's own. Each one that has an address gets a *twin* with that
 //! address at home, and each connection with a peer beyond the container is relayed as a [stream](crate::stream).
+#![expect(
+    missing_docs,
+    reason = "public only for the tests' hostile host and fuzzer"
+)]
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -14,7 +18,7 @@ pub(crate) const NAME_SERVER_PORT: u16 = 53;
 
 /// Names a twin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) enum Twin {
+pub enum Twin {
     /// That of the job's socket with this inode number.
     Bound(u64),
     /// That of an unbound socket, which has sent datagrams from this address. Home makes it for the first one.
@@ -23,7 +27,7 @@ pub(crate) enum Twin {
 
 /// The types of sockets that are relayed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Kind {
+pub enum Kind {
     Stream,
     Datagram,
     /// `SOCK_SEQPACKET`.
@@ -42,7 +46,7 @@ impl From<Kind> for socket2::Type {
 
 /// The address of a socket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Endpoint {
+pub enum Endpoint {
     Internet(SocketAddr),
     /// Of a Unix socket, without the leading NUL.
     Abstract(ByteBuf),
@@ -57,17 +61,17 @@ pub(crate) fn abstract_address(name: &[u8]) -> std::io::Result<socket2::SockAddr
 
 /// The arguments of bind(2), and the options that it minds.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Binding {
-    pub(crate) kind: Kind,
-    pub(crate) at: Endpoint,
-    pub(crate) reuses_address: bool,
-    pub(crate) reuses_port: bool,
-    pub(crate) is_v6_only: bool,
+pub struct Binding {
+    pub kind: Kind,
+    pub at: Endpoint,
+    pub reuses_address: bool,
+    pub reuses_port: bool,
+    pub is_v6_only: bool,
 }
 
 /// What a container tells home, beyond its [questions](crate::wire::Question).
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Notice {
+pub enum Notice {
     Close(Twin),
     /// A Unix socket listens at a file, which home has when it has applied the log up to `after`.
     ListenAtFile {
@@ -87,7 +91,7 @@ pub(crate) enum Notice {
 
 /// What home tells a container.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum News {
+pub enum News {
     /// Comes before each job.
     Addresses(Addresses),
     /// A twin has accepted the [incoming connection](crate::wire::StreamId::Incoming) with this `number`. TCP has `ends`: the peer's
@@ -107,7 +111,7 @@ pub(crate) enum News {
 
 /// Home's addresses beyond the loopback. The first of each family is the one that its default route uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Addresses(pub(crate) Vec<IpAddr>);
+pub struct Addresses(pub(crate) Vec<IpAddr>);
 
 impl Addresses {
     /// Whether an address leads to home itself.

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::poll::PollFlags;
 use nix::sys::eventfd::{EfdFlags, EventFd};
+use node::probes::DOUBT_AFTER;
 use replica::Seq;
 use sys::thread::lock;
 
@@ -27,8 +28,17 @@ const PIECE_BYTES: usize = 64 << 10;
 const PACKET_BYTES: usize = 416 << 10;
 /// The beginning of an input that is peeked at, a page for each round trip.
 const PEEKED_BYTES: usize = 16 << 10;
+/// The window of a console as long as credit comes. Ctrl-C takes effect only behind so many bytes.
+const CONSOLE_BYTES: usize = 256 << 10;
 /// Most bytes that a [flush](Stream::flush) sends beyond the window: those of the largest pipe that a user can make.
 const FLUSH_BYTES_MAX: usize = 1 << 20;
+
+/// What a piece counts as in the window beyond its bytes, unless it is peeked at: the memory that it takes in a queue.
+pub(crate) const STEP_BYTES: usize = 96;
+
+fn cost(bytes: &[u8], is_peeked: bool) -> usize {
+    bytes.len() + if is_peeked { 0 } else { STEP_BYTES }
+}
 
 /// What a stream needs of its side.
 pub(crate) trait Side: Send + Sync + 'static {
@@ -68,6 +78,8 @@ pub(crate) struct Stream {
 struct State {
     /// Bytes that have been sent and not credited.
     in_flight: usize,
+    /// Whether a console has waited for credit in vain, as in an outage.
+    is_stalled: bool,
     is_reading: bool,
     is_peeking: bool,
     must_stop_reading: bool,
@@ -84,9 +96,8 @@ struct State {
 /// Returns the bytes that may be under way. Output has most: a job does not wait for it to be passed on.
 fn window(channel: Channel) -> usize {
     match channel {
-        Channel::Console => 256 << 10,
         Channel::Input | Channel::Duplex | Channel::Connection => 4 << 20,
-        Channel::Output | Channel::Log => 16 << 20,
+        Channel::Console | Channel::Output | Channel::Log => 16 << 20,
     }
 }
 
@@ -176,7 +187,10 @@ impl Stream {
     pub(crate) fn receive(&self, flow: Flow) -> bool {
         let mut state = lock(&self.state);
         match flow {
-            Flow::Credit(bytes) => state.in_flight = state.in_flight.saturating_sub(bytes as usize),
+            Flow::Credit(bytes) => {
+                state.in_flight = state.in_flight.saturating_sub(bytes as usize);
+                state.is_stalled = false;
+            }
             Flow::Closed => self.halt_reading(&mut state),
             _ if !state.is_writing => {}
             Flow::Data { ref bytes, .. } if bytes.is_empty() => return false,
@@ -184,23 +198,29 @@ impl Stream {
                 return false;
             }
             flow => {
-                state.queued_bytes += if let Flow::Data { bytes, .. } = &flow {
-                    bytes.len()
-                } else {
-                    0
-                };
+                if let Flow::Data {
+                    bytes, is_peeked, ..
+                } = &flow
+                {
+                    state.queued_bytes += cost(bytes, *is_peeked && self.end == End::Host);
+                }
                 state.received += 1;
                 state.queue.push_back(flow);
             }
         }
         self.changed.notify_all();
         // A flush and the reading thread may each pass that limit by one piece.
-        state.queued_bytes <= self.flushed_window() + 2 * self.piece_bytes
+        state.queued_bytes <= self.flushed_window() + 2 * (self.piece_bytes + STEP_BYTES)
     }
 
     /// Returns the bytes under way at which a flush stops. A connection is flushed at the end of every job.
     fn flushed_window(&self) -> usize {
-        window(self.channel) + self.piece_bytes + FLUSH_BYTES_MAX
+        window(self.channel) + self.piece_bytes + STEP_BYTES + FLUSH_BYTES_MAX
+    }
+
+    /// Returns the bytes that have come, and wait to be written.
+    pub(crate) fn queued_bytes(&self) -> usize {
+        lock(&self.state).queued_bytes
     }
 
     fn halt_reading(&self, state: &mut State) {
@@ -278,8 +298,17 @@ impl Stream {
     /// Waits for the window and for `file`. `None`: reading is to stop.
     fn await_readable(&self, file: &File) -> Option<()> {
         let has_room =
-            |state: &State| state.in_flight < window(self.channel) || state.must_stop_reading;
-        drop(threads::wait(&self.changed, &self.state, has_room));
+            |bytes| move |state: &State| state.in_flight < bytes || state.must_stop_reading;
+        if self.channel == Channel::Console && !lock(&self.state).is_stalled {
+            let has_room = has_room(CONSOLE_BYTES);
+            let mut state = threads::wait_within(&self.changed, &self.state, DOUBT_AFTER, has_room);
+            state.is_stalled = !has_room(&state);
+        }
+        drop(threads::wait(
+            &self.changed,
+            &self.state,
+            has_room(window(self.channel)),
+        ));
         let files =
             [file.as_fd(), self.stop_reading.as_fd()].map(|fd| Some((fd, PollFlags::POLLIN)));
         let [_, stop] = threads::poll(files, None);
@@ -287,7 +316,7 @@ impl Stream {
     }
 
     fn send_data(&self, bytes: Vec<u8>, is_peeked: bool) {
-        lock(&self.state).in_flight += bytes.len();
+        lock(&self.state).in_flight += cost(&bytes, is_peeked);
         let after = self.side.mark();
         self.side.send(Flow::Data {
             after,
@@ -452,10 +481,11 @@ impl Stream {
             unread = sys::room::unread(file)?.min(bytes.len());
         }
         self.change(|state| {
-            state.queued_bytes -= bytes.len();
+            state.queued_bytes -= cost(bytes, is_peeked);
             state.written += 1;
         });
-        self.side.send(Flow::Credit((bytes.len() - unread) as u32));
+        self.side
+            .send(Flow::Credit((cost(bytes, is_peeked) - unread) as u32));
         if unread > 0 {
             Err(ErrorKind::BrokenPipe.into())
         } else {

@@ -1,7 +1,12 @@
 //! What home and a container say to each other. A frame holds any number of messages.
 //!
 //! There are two lanes. The log has one for itself, so that an upload does not hold up requests.
+#![expect(
+    missing_docs,
+    reason = "public only for the tests' hostile host and fuzzer"
+)]
 
+use std::ffi::OsString;
 use std::time::Duration;
 
 use protocol::LaneError;
@@ -10,26 +15,26 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use crate::job::{Exit, Spec};
-use crate::record::Record;
-use crate::sockets::{Binding, Endpoint, Kind, News, Notice, Twin};
+pub use crate::job::{Exit, Spec};
+pub use crate::record::Record;
+pub use crate::sockets::{Binding, Endpoint, Kind, News, Notice, Twin};
 
 /// Changes with any of these messages.
-pub(crate) const VERSION: u16 = 2;
+pub const VERSION: u16 = 3;
 /// The numbers in the first frame of each lane.
-pub(crate) const CONTROL_LANE: u64 = 1;
-pub(crate) const LOG_LANE: u64 = 2;
+pub const CONTROL_LANE: u64 = 1;
+pub const LOG_LANE: u64 = 2;
 /// Most memory that one decoded message may claim.
 const DECODED_BYTES_MAX: usize = 32 << 20;
 
 /// Counts a container's jobs from 1.
-pub(crate) type JobId = u64;
+pub type JobId = u64;
 
 /// Counts a container's questions.
-pub(crate) type Ticket = u64;
+pub type Ticket = u64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) enum StreamId {
+pub enum StreamId {
     /// A job, and an index into its [streams](Spec::streams).
     Inherited(JobId, u16),
     /// The connection that this question has asked for.
@@ -40,7 +45,7 @@ pub(crate) enum StreamId {
 
 /// What has become of a file that gives no more bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Closing {
+pub enum Closing {
     /// The socket is still open.
     Shutdown,
     Close,
@@ -50,7 +55,7 @@ pub(crate) enum Closing {
 
 /// What a call in the container needs of home.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Question {
+pub enum Question {
     /// Raises a lock, without waiting.
     Lock(NodeId, Lock),
     TestLock(NodeId, Record),
@@ -65,11 +70,11 @@ pub(crate) enum Question {
 }
 
 /// The lock that [`Question::TestLock`] has found, or an errno.
-pub(crate) type Answer = Result<Option<Record>, i32>;
+pub type Answer = Result<Option<Record>, i32>;
 
 /// One step of a stream.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Flow {
+pub enum Flow {
     /// Bytes, which are passed on when home has applied the log up to `after`. Those that are only `peeked` are credited when the
     /// job has read them.
     Data {
@@ -87,19 +92,19 @@ pub(crate) enum Flow {
 
 /// Home's first message.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Welcome {
-    pub(crate) root: Found,
+pub struct Welcome {
+    pub root: Found,
     /// Files on this device keep their inode numbers.
-    pub(crate) device: u64,
-    pub(crate) hostname: ByteBuf,
+    pub device: u64,
+    pub hostname: ByteBuf,
     /// Tells this home's files from those of others in the host's cache.
-    pub(crate) identity: [u8; 32],
+    pub identity: [u8; 32],
     /// The ids of home's processes, ascending.
-    pub(crate) pids: Vec<i32>,
+    pub pids: Vec<i32>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum ToHost {
+pub enum ToHost {
     Welcome(Box<Welcome>),
     Update(Update),
     /// The updates before have answered this request.
@@ -124,16 +129,20 @@ pub(crate) enum ToHost {
     Network(News),
     /// Asks for [`ToHome::Processes`].
     List,
+    /// Answers [`ToHome::Ping`].
+    Pong,
     /// Ends all processes, and the container when their changes are at home.
     End,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum ToHome {
+pub enum ToHome {
     /// The container takes jobs.
     Ready {
         now: Time,
         cores: u32,
+        /// Of the runtime.
+        pid: u32,
         processor: Vec<String>,
     },
     Request(Request),
@@ -162,51 +171,64 @@ pub(crate) enum ToHome {
     /// What jobs wait for, if that has changed.
     Progress(Progress),
     Processes(Vec<Process>),
+    /// The first of the files whose content waits for the link, each with its entry of the log, and the number of all.
+    Unsent(Vec<(Seq, OsString)>, u64),
+    /// Whether the host keeps changes that did not reach home, and why it could not save the latest. It comes before
+    /// [`Ready`](Self::Ready), after `--fetch`, and answers [`Update::Withdrawn`].
+    Saved {
+        has_any: bool,
+        failure: Option<String>,
+    },
+    /// `--confine` has kept a job from changing this file.
+    Denied(NodeId),
+    Ping,
 }
 
 /// The end of a job on the host.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Ending {
-    pub(crate) exit: Exit,
+pub struct Ending {
+    pub exit: Exit,
     /// The last entry of its changes.
-    pub(crate) after: Seq,
-    pub(crate) now: Time,
+    pub after: Seq,
+    pub now: Time,
     /// The time during which some process has waited for home's files.
-    pub(crate) waited: Duration,
+    pub waited: Duration,
     /// The calls that have had to wait for them.
-    pub(crate) misses: u64,
+    pub misses: u64,
+    /// Files that it was writing when it was killed, with mosexec or with the container.
+    pub incomplete: Vec<NodeId>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Progress {
+pub struct Progress {
     /// Whether calls have mostly waited for home's files since the last message.
-    pub(crate) is_waiting: bool,
+    pub is_waiting: bool,
     /// Bytes of content that home does not have yet.
-    pub(crate) unsent_bytes: u64,
+    pub unsent_bytes: u64,
 }
 
 /// A process in the container.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Process {
-    pub(crate) pid: i32,
-    pub(crate) parent: i32,
-    pub(crate) name: String,
-    pub(crate) command: String,
-    pub(crate) state: char,
+pub struct Process {
+    pub pid: i32,
+    pub parent: i32,
+    pub name: String,
+    pub command: String,
+    pub state: char,
     /// In clock ticks since the start of the host's kernel.
-    pub(crate) began: u64,
-    pub(crate) age: Duration,
-    pub(crate) cpu: Duration,
-    pub(crate) memory_bytes: u64,
-    pub(crate) threads: u64,
-    pub(crate) nice: i32,
+    pub began: u64,
+    pub age: Duration,
+    pub cpu: Duration,
+    pub memory_bytes: u64,
+    pub threads: u64,
+    pub nice: i32,
 }
 
 /// The message of the log's lane.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Batch {
-    pub(crate) changes: Vec<Change>,
-    pub(crate) reached: Seq,
+pub struct Batch {
+    pub changes: Vec<Change>,
+    pub reached: Seq,
 }
 
 fn config() -> impl bincode::config::Config {
@@ -214,13 +236,16 @@ fn config() -> impl bincode::config::Config {
 }
 
 /// Appends a message to `out`.
-pub(crate) fn encode(message: &impl Serialize, out: &mut Vec<u8>) {
+pub fn encode(message: &impl Serialize, out: &mut Vec<u8>) {
     // It fails only for types that have no length, and there are none among the messages.
     let _ = bincode::serde::encode_into_std_write(message, out, config());
 }
 
 /// Takes the first message from `bytes`.
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, LaneError> {
+///
+/// # Errors
+/// It is malformed.
+pub fn decode<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, LaneError> {
     let (message, taken) = bincode::serde::decode_from_slice(bytes, config())
         .or(Err(LaneError::Refused("a malformed message")))?;
     *bytes = &bytes[taken..];
@@ -228,7 +253,10 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, LaneEr
 }
 
 /// Returns the messages of the next frame.
-pub(crate) fn receive<T: DeserializeOwned>(
+///
+/// # Errors
+/// The lane has ended, or the frame is malformed.
+pub fn receive<T: DeserializeOwned>(
     receiver: &mut protocol::Receiver,
 ) -> Result<Vec<T>, LaneError> {
     let frame = receiver.recv()?;

@@ -22,6 +22,8 @@ pub(crate) struct Running {
     pub(crate) pid: u32,
     /// Name of the job's home node.
     pub(crate) home: String,
+    /// Whether it serves a container of whole jobs.
+    pub(crate) is_container: bool,
 }
 
 /// Returns what a runtime has to know of this daemon and of `home`, whose user may have set a timeout for hosts.
@@ -142,6 +144,7 @@ fn launch(
     runtimes.push(Running {
         pid: child.id(),
         home: home.to_owned(),
+        is_container: setup.whole.is_some(),
     });
     Ok((child, log))
 }

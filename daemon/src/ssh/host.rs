@@ -275,8 +275,15 @@ fn end_runtimes(daemon: &Daemon) {
     while !lock(&daemon.runtimes).is_empty() {
         if since.elapsed() > RUNTIMES_END_WITHIN {
             for runtime in node::supervisor_process::of_node(&daemon.me.to_string()) {
+                let is_container = lock(&daemon.runtimes)
+                    .iter()
+                    .any(|running| running.pid == runtime.pid && running.is_container);
+                let signal = match is_container {
+                    true => node::supervisor_process::HOME_IS_GONE,
+                    false => Signal::SIGKILL as i32,
+                };
                 // ESRCH: it has ended.
-                let _ = sys::pidfd::send_signal(runtime.pidfd.as_fd(), Signal::SIGKILL as i32);
+                let _ = sys::pidfd::send_signal(runtime.pidfd.as_fd(), signal);
             }
             return;
         }

@@ -61,6 +61,10 @@ const DECODERS: &[fn(&[u8])] = &[
     ::daemon::fuzzing::daemon_message,
     ::daemon::fuzzing::tunnel_packets,
     |bytes| drop(control::decode::<Result<(), reasons::Reason>>(bytes)),
+    whole::fuzzing::to_home,
+    whole::fuzzing::to_host,
+    whole::fuzzing::console,
+    whole::fuzzing::saved_changes,
 ];
 
 /// Decodes one input of the fuzzer.

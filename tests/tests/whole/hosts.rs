@@ -51,7 +51,10 @@ fn what_cannot_apply_is_refused_by_name() {
             "--embedded 2 --shuffle 5",
             "'--whole' cannot be used with '--shuffle <MS>'",
         ),
-        ("--confine", "'--whole' cannot be used with '--confine'"),
+        (
+            "--embedded 2 --fetch",
+            "'--fetch' cannot be used with '[COMMAND]...'",
+        ),
         (
             "--embedded 2 --on 1",
             "--whole needs another node than home",

@@ -1,11 +1,10 @@
 //! The container outlasts its jobs, and ends by itself.
 
-use super::{output, run};
+use super::{NOTHING_LEFT, output, run};
 
 /// Defines `which`, which prints a number that only this container has.
 const WHICH: &str =
     "which() { $W bash -c 'cat /dev/shm/id 2> /dev/null || echo $SRANDOM | tee /dev/shm/id'; }; ";
-const NOTHING_LEFT: &str = "await '! pgrep \"^homen|mosexec\" > /dev/null'";
 
 #[test]
 fn later_and_concurrent_jobs_share_a_container_until_it_is_ended() {

@@ -1,5 +1,7 @@
 //! `mosexec --whole`. `guests.rs` has the guest programs under it, and `ssh/whole.rs` real logins.
 
+mod confined;
+mod crashes;
 mod files;
 mod hosts;
 mod inheritance;
@@ -18,6 +20,8 @@ const PRELUDE: &str = r#"W='mosexec --whole --embedded 2'
 await() { until eval "$1"; do sleep 0.02; done; }
 trap 'mosctl containers --end' EXIT
 "#;
+
+const NOTHING_LEFT: &str = "await '! pgrep \"^homen|mosexec\" > /dev/null'";
 
 /// Runs a script of bash in a new directory, which is its home.
 fn run(script: &str) -> Said {

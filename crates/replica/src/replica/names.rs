@@ -3,7 +3,7 @@
 use serde_bytes::ByteBuf;
 
 use super::{Answer, NO_DEVICE, Refusal, Replica, Stat, check};
-use crate::attr::{Attr, Kind, Ownership, Time, Xattrs};
+use crate::attr::{Attr, Denied, Kind, Ownership, Time, Xattrs};
 use crate::log::Entry;
 use crate::messages::Change;
 use crate::name::{NodeId, Place};
@@ -52,6 +52,8 @@ impl Replica {
         self.check_free(place)?;
         let node = self.node(id)?;
         check(node.attr.mount == self.attr(place.dir)?.mount, libc::EXDEV)?;
+        // As Landlock does: the file would gain rights by its new name.
+        check(!node.attr.denied.writing, libc::EXDEV)?;
         // ESTALE: home has removed it meanwhile.
         check(node.attr.nlink > 0 || node.place.is_none(), libc::ESTALE)?;
         self.add_name(place, id, now)?;
@@ -133,7 +135,11 @@ impl Replica {
     }
 
     pub(super) fn check_writable(&self, id: NodeId) -> Answer<()> {
-        check(!self.volume(id)?.is_read_only, libc::EROFS)
+        check(!self.volume(id)?.is_read_only, libc::EROFS)?;
+        match self.attr(id)?.denied.writing {
+            true => Err(Refusal::Denied(id)),
+            false => Ok(()),
+        }
     }
 
     fn check_free(&self, place: &Place) -> Answer<()> {
@@ -194,6 +200,7 @@ impl Replica {
                     0
                 },
             ownership: Ownership::Own,
+            denied: Denied::default(),
             mount: parent.mount,
             device: NO_DEVICE,
             ino: id.0,

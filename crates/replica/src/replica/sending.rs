@@ -14,8 +14,9 @@ impl Replica {
 
     /// Returns the entry that home has to apply before it may learn of the present state by other means.
     pub fn barrier(&mut self) -> Seq {
-        // Those files may have been closed since.
-        if !self.unfinished.is_empty() {
+        // Those files may have been closed since, or have been finished behind the last entry.
+        let is_ahead = |(seq, _): &(Seq, _)| *seq > self.log.head;
+        if !self.unfinished.is_empty() || self.log.unconfirmed.back().is_some_and(is_ahead) {
             self.log.head += 1;
         }
         self.log.barrier = self.log.head;
@@ -77,6 +78,10 @@ impl Replica {
         while bytes < bytes_max {
             if let Some(step) = self.next_step(bytes_max - bytes) {
                 bytes += step.bytes();
+                if let Step::Change(change) = &step {
+                    let seq = self.log.current.max(self.log.sent + 1);
+                    self.log.unconfirmed.push_back((seq, change.clone()));
+                }
                 steps.push(step);
                 continue;
             }
@@ -116,6 +121,7 @@ impl Replica {
                     reached: self.log.sent,
                 };
             }
+            self.log.current = self.log.current.max(until.min(self.log.head));
             for id in closed {
                 self.unfinished.remove(&id);
                 self.begin_times(id);

@@ -34,6 +34,20 @@ impl Replica {
             Update::Applied(seq) => self.acknowledge(seq),
             Update::Settled(id, attr) => self.settle(id, attr),
             Update::Diverted(id) => self.divert(id),
+            Update::Created(id, ino) => {
+                let node = self.nodes.get_mut(&id);
+                node.into_iter()
+                    .for_each(|node| node.edit().ino_at_home = Some(ino));
+            }
+            Update::Failed(id) => self
+                .failed
+                .extend(self.nodes.contains_key(&id).then_some(id)),
+            Update::Withdrawn => {
+                self.failed_changes.clear();
+                for id in std::mem::take(&mut self.failed) {
+                    self.ask_again(Change::RefreshFile(id));
+                }
+            }
             Update::Volume(mount, volume) => _ = self.volumes.insert(mount, volume),
             Update::Unlisted(..) => {}
         }
@@ -109,6 +123,7 @@ impl Replica {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| {
             (node.epoch != epoch || node.attr.nlink == 0 && attr.nlink > 0)
                 && node.attr.kind == attr.kind
+                && !self.failed.contains(&id)
         }) else {
             return;
         };
@@ -117,7 +132,7 @@ impl Replica {
         }
         if let Some(edits) = &mut node.edits {
             let former = std::mem::replace(&mut edits.content, Content::of(attr.version()));
-            edits.settled = None;
+            (edits.settled, edits.mtime_at_home) = (None, None);
             self.effects.extend(former.spool.map(Effect::Unspool));
         }
         self.effects
@@ -157,9 +172,28 @@ impl Replica {
     fn acknowledge(&mut self, seq: Seq) {
         let applied = seq.clamp(self.log.applied, self.log.sent);
         self.log.applied = applied;
+        while let Some((_, change)) = self
+            .log
+            .unconfirmed
+            .pop_front_if(|(seq, _)| *seq <= applied)
+        {
+            self.confirm(change);
+        }
         self.pending_names.retain(|_, seq| *seq > applied);
         for id in Vec::from_iter(self.orphans.iter().copied()) {
             self.collect(id);
+        }
+    }
+
+    fn confirm(&mut self, change: Change) {
+        if change.subject().is_some_and(|id| self.has_failed(id)) {
+            let others = change.departures().into_iter().map(|(_, id)| id);
+            self.failed.extend(others);
+            self.failed_changes.push(change);
+        } else if let Change::Times { file, mtime, .. } = change
+            && let Some(node) = self.nodes.get_mut(&file.node)
+        {
+            node.edit().mtime_at_home = Some(mtime);
         }
     }
 

@@ -1,12 +1,12 @@
 //! Chooses the host, and finds the deputy of its container or starts one.
 
-use std::io::{ErrorKind, Read};
+use std::io::{ErrorKind, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use node::api::daemon::{Client, Node, Status};
@@ -70,6 +70,8 @@ pub(super) fn connect(options: &Options) -> anyhow::Result<UnixStream> {
                 way: Way::Embedded,
                 home: HOME_NODE.to_string(),
                 cluster: None,
+                timeout_s: None,
+                confined: options.confined.clone(),
             };
             let host = setup.host.clone();
             existing(options, std::slice::from_ref(&host), "embedded")?.map_or_else(
@@ -144,6 +146,8 @@ fn setup(options: &Options, status: &Status, host: &str, way: Way) -> Setup {
         way,
         home: status.name.clone(),
         cluster: own.map(|own| own.key.clone()),
+        timeout_s: options.timeout_s.or(status.host_timeout_s),
+        confined: options.confined.clone(),
     }
 }
 
@@ -231,6 +235,11 @@ fn first_that_serves(
     bail!(refusals.join("\nmosexec: "))
 }
 
+fn inode(path: &Path) -> Option<(u64, u64)> {
+    let meta = std::fs::metadata(path).ok()?;
+    Some((meta.dev(), meta.ino()))
+}
+
 /// Returns the names that the socket for a host may have. Jobs share a container only if they run the same programs with the same rights.
 fn names(options: &Options, host: &str, way: &str) -> anyhow::Result<Vec<String>> {
     let files = [
@@ -238,6 +247,16 @@ fn names(options: &Options, host: &str, way: &str) -> anyhow::Result<Vec<String>
         options.programs.join("homenode-runtime"),
         options.programs.join("mosd"),
     ];
+    // A grant belongs to a file, not to its name. The devices are the container's own.
+    let grants = options.confined.as_ref().map(|confined| {
+        let of_files = confined
+            .grants
+            .iter()
+            .map(|(path, right)| (Path::new(path), right));
+        let of_files = of_files.filter(|(path, _)| !path.starts_with("/dev"));
+        let inodes = of_files.map(|(path, right)| (inode(path), right));
+        (Vec::from_iter(inodes), confined.net, std::env::temp_dir())
+    });
     let programs = files.map(|path| {
         std::fs::metadata(path)
             .ok()
@@ -249,11 +268,7 @@ fn names(options: &Options, host: &str, way: &str) -> anyhow::Result<Vec<String>
         "/proc/self/ns/pid",
         "/proc/self/ns/uts",
     ]
-    .map(|path| {
-        std::fs::metadata(path)
-            .ok()
-            .map(|meta| (meta.dev(), meta.ino()))
-    });
+    .map(|path| inode(path.as_ref()));
     let status = proc_text::read("/proc/self/status").context("read /proc/self/status")?;
     let rights = RIGHTS.map(|field| proc_text::status_field(&status, field));
     let limits = Vec::from_iter(
@@ -268,6 +283,8 @@ fn names(options: &Options, host: &str, way: &str) -> anyhow::Result<Vec<String>
             views,
             rights,
             limits,
+            grants,
+            options.timeout_s,
             VARIABLES.map(std::env::var_os)
         )
     );
@@ -325,12 +342,14 @@ fn start_or_join(
 /// Returns when the container is ready.
 fn start(setup: &Setup, listener: UnixListener) -> anyhow::Result<()> {
     let (mut errors, writer) = std::io::pipe().context("make a pipe")?;
+    let mut file = sys::memfd::create(c"homenode-setup").context("make a file in memory")?;
+    file.write_all(&serde_json::to_vec(setup)?)?;
     let mut command = Command::new("/proc/self/exe");
     command
         .arg0(DEPUTY)
-        .arg(serde_json::to_string(setup)?)
+        .arg(&setup.host)
         .stdin(OwnedFd::from(listener))
-        .stdout(Stdio::null())
+        .stdout(file)
         .stderr(writer);
     sys::process::in_own_session(&mut command, None);
     // It outlasts this process, and is no child that `time` or a shell would wait for.

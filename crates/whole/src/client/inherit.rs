@@ -79,6 +79,9 @@ impl Inheritance {
         });
         let (inherited, files) = described.unzip();
         let mut spec = Spec {
+            task: options.task,
+            host: String::new(),
+            is_confined: options.confined.is_some(),
             command: options.command.clone(),
             environment: std::env::vars_os().collect(),
             directory: directory()?.into(),

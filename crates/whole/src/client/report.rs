@@ -8,10 +8,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use node::api::job::shown;
+use node::host_timeout;
 use node::progress::{self, Pace};
 
 use super::Options;
+use crate::job::Task;
 use crate::requests::{Outcome, Started};
+use crate::untold;
 use crate::wire::Progress;
 
 /// A wait is worth a remark if it has taken more than this part of the job's time.
@@ -50,7 +53,16 @@ pub(super) fn open_statistics(path: &Path) -> anyhow::Result<File> {
 
 pub(super) fn start(options: &Options, started: &Started) {
     let Started { host, cores, .. } = started;
-    say(&started.problems);
+    let earlier = untold::take().into_iter().chain(started.problems.clone());
+    say(&Vec::from_iter(
+        earlier.map(|line| format!("of an earlier job: {line}")),
+    ));
+    if started.has_saved && options.task == Task::Command && !options.is_quiet {
+        let advice = untold::how_to_fetch(host);
+        say(&[format!(
+            "changes of an earlier job are missing here: {advice}"
+        )]);
+    }
     if options.verbose > 0 {
         let container = if started.earlier_jobs == 0 {
             "a new container"
@@ -67,6 +79,20 @@ pub(super) fn start(options: &Options, started: &Started) {
             "the processor of {host} has features that this one lacks: what is compiled there for `native` may not run here"
         )]);
     }
+}
+
+/// Says that a job waits for its `host`, at most for the time `wait`.
+pub(super) fn silence(host: &str, wait: Duration) -> String {
+    let limit = match wait.as_secs() {
+        host_timeout::FOREVER => "until it is back (".to_owned(),
+        _ => format!(
+            "up to {} (--host-timeout sets that; ",
+            host_timeout::shown(wait)
+        ),
+    };
+    format!(
+        "{host} is silent: the job runs on there, and mosexec waits {limit}Ctrl-C ends the job)"
+    )
 }
 
 /// Shows long waits on the terminal.

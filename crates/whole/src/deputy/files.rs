@@ -7,12 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use confine::grants::Index;
 use nix::poll::PollFlags;
 use protocol::{Receiver, Sender};
 use replica::{NodeId, Request};
 use sys::thread::lock;
 
 use super::{Deputy, Setup, libraries};
+use crate::journal::Journal;
 use crate::mirror::Mirror;
 use crate::threads;
 use crate::wire::{self, Batch, ToHost, Welcome};
@@ -25,9 +27,14 @@ const GATHER: Duration = Duration::from_millis(25);
 /// Most process ids that the host is told.
 const PIDS_MAX: usize = 64 << 10;
 
-pub(super) fn begin(setup: &Setup) -> anyhow::Result<(Mirror, Welcome)> {
-    let (mirror, root) =
-        Mirror::new("/".as_ref(), &setup.host).context("read the root directory")?;
+pub(super) fn begin(
+    setup: &Setup,
+    identity: [u8; 32],
+    journal: Journal,
+    grants: Option<Index>,
+) -> anyhow::Result<(Mirror, Welcome)> {
+    let (mirror, root) = Mirror::new("/".as_ref(), &setup.host, journal, grants)
+        .context("read the root directory")?;
     // Repositories are mostly there, and git compares inode numbers.
     let of_user = std::env::var_os("HOME").and_then(|home| std::fs::metadata(home).ok());
     let mut pids = Vec::from_iter(sys::proc_text::processes().take(PIDS_MAX));
@@ -39,16 +46,21 @@ pub(super) fn begin(setup: &Setup) -> anyhow::Result<(Mirror, Welcome)> {
             .context("read the host name")?
             .into_vec()
             .into(),
-        identity: blake3::hash(node::api::paths::machine().as_bytes()).into(),
+        identity,
         pids,
     };
     Ok((mirror, welcome))
 }
 
-pub(super) fn answer(deputy: &Deputy, request: Request) {
+/// An error says why the host is given up.
+pub(super) fn answer(deputy: &Deputy, request: Request) -> Result<(), String> {
     deputy.host.drain_to(QUEUED_BYTES_MAX);
-    deputy.with_mirror(|mirror| mirror.answer(&request));
+    let excess = deputy.with_mirror(|mirror| {
+        mirror.answer(&request);
+        mirror.excess()
+    });
     deputy.host.send(&ToHost::Answered(request));
+    excess.map_or(Ok(()), Err)
 }
 
 pub(super) fn send_chunk(deputy: &Deputy, node: NodeId, index: u64, is_awaited: bool) {
@@ -98,9 +110,9 @@ pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, 
         };
         for Batch { changes, reached } in batches {
             deputy.host.drain_to(4 * QUEUED_BYTES_MAX);
-            let problems = deputy.with_mirror(|mirror| {
+            let (problems, excess) = deputy.with_mirror(|mirror| {
                 mirror.apply(changes, reached);
-                mirror.take_problems()
+                (mirror.take_problems(), mirror.excess())
             });
             deputy.twins.advance(deputy, reached);
             deputy.host.send(&ToHost::Acknowledged(reached));
@@ -108,6 +120,9 @@ pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, 
                 state.applied = state.applied.max(reached);
                 state.add_problems(&problems);
             });
+            if let Some(why) = excess {
+                return deputy.lose(why);
+            }
         }
     }
 }
@@ -120,6 +135,7 @@ pub(super) fn watch(deputy: &Arc<Deputy>) {
     while deputy.wait(|state| state.has_processes()).lost.is_none() {
         threads::poll([Some((events.as_fd(), PollFlags::POLLIN))], None);
         std::thread::sleep(GATHER);
+        deputy.host.drain_to(4 * QUEUED_BYTES_MAX);
         deputy.with_mirror(Mirror::catch_up);
     }
 }

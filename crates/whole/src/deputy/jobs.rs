@@ -1,25 +1,24 @@
-//! One connection to the deputy: mostly a job, from its start until its changes and its output are at home.
+//! One connection to the deputy: a question of mosctl, or the start of a job.
 
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use nix::time::ClockId;
-use node::api::job::shown;
 use replica::Seq;
 use sys::thread::lock;
 
 use super::history::History;
-use super::{Deputy, Job, State};
-use crate::job::Spec;
+use super::running::{Running, Usage};
+use super::{Deputy, Job};
+use crate::job::{Spec, Task};
 use crate::mirror::Mirror;
-use crate::requests::{Description, Outcome, Reply, Request, Started};
+use crate::requests::{Description, Reply, Request, Started};
 use crate::stream::{End, Side, Stream};
 use crate::view::View;
-use crate::wire::{Ending, Flow, JobId, Progress, StreamId, ToHost};
+use crate::wire::{Flow, JobId, StreamId, ToHost};
 use crate::{clock, local};
 
 /// How long a client may take to make its request.
@@ -27,9 +26,6 @@ const REQUEST_WITHIN: Duration = Duration::from_secs(60);
 /// How long after a job its host is taken to be there, and how long it may take to answer afterwards.
 const TRUSTED_FOR: Duration = Duration::from_secs(2);
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-const PROGRESS_EVERY: Duration = Duration::from_millis(500);
-/// Most unfinished files that are named.
-const NAMED_MAX: usize = 20;
 
 #[derive(Clone)]
 pub(super) struct HomeSide {
@@ -122,42 +118,26 @@ fn describe(deputy: &Deputy) -> Description {
     }
 }
 
-/// A job that the host has been sent.
-struct Running<'a> {
-    deputy: &'a Arc<Deputy>,
-    client: &'a UnixStream,
-    id: JobId,
-    streams: Vec<Arc<Stream>>,
-    before: Usage,
-}
-
-/// What the deputy has used since its start.
-struct Usage {
-    sent_bytes: u64,
-    received_bytes: u64,
-    cpu: Duration,
-}
-
-impl Usage {
-    fn of(deputy: &Deputy) -> Usage {
-        let cpu = sys::process::cpu_time(std::process::id().cast_signed());
-        Usage {
-            sent_bytes: deputy.traffic.sent_bytes(),
-            received_bytes: deputy.traffic.received_bytes(),
-            cpu,
-        }
-    }
-}
-
 fn run(
     deputy: &Arc<Deputy>,
     client: &UnixStream,
-    spec: Box<Spec>,
+    mut spec: Box<Spec>,
     linger: Duration,
     files: Vec<OwnedFd>,
 ) -> io::Result<()> {
     let before = Usage::of(deputy);
-    let history = History::of(&spec);
+    let history = deputy
+        .setup
+        .confined
+        .is_none()
+        .then(|| History::of(&spec))
+        .flatten();
+    spec.host.clone_from(&deputy.setup.host);
+    if let Some(directory) = &deputy.temporary {
+        spec.environment.retain(|(name, _)| name != "TMPDIR");
+        spec.environment.push(("TMPDIR".into(), directory.into()));
+    }
+    let directory = PathBuf::from(&spec.directory);
     let Some((id, streams)) = start(deputy, client, spec, linger, files)? else {
         return Ok(());
     };
@@ -168,16 +148,7 @@ fn run(
                 .for_each(|directory| _ = mirror.list_along(directory))
         });
     }
-    let running = Running {
-        deputy,
-        client,
-        id,
-        streams,
-        before,
-    };
-    let reply = running.conclude();
-    deputy.change(|state| state.jobs.remove(&id));
-    let told = local::send(client, &reply, &[]);
+    let told = Running::new(deputy, client, id, streams, before).conclude(&directory);
     let used = lock(&deputy.mirror).used_directories();
     history
         .filter(|_| used != remembered)
@@ -204,8 +175,9 @@ fn start(
     let likely = Vec::from_iter(likely.filter(|directory| directory.is_absolute()));
     super::network::announce_addresses(deputy);
     let channels = Vec::from_iter(spec.streams());
+    let is_about_saved = spec.task != Task::Command;
     let validate = |mirror: &mut Mirror| {
-        mirror.validate(lock(&deputy.state).jobs.is_empty());
+        mirror.validate(is_about_saved || lock(&deputy.state).jobs.is_empty());
         likely
             .iter()
             .for_each(|directory| _ = mirror.list_along(directory));
@@ -222,9 +194,10 @@ fn start(
             &Reply::Started(Started {
                 earlier_jobs: state.last_job,
                 problems: state.untold.clone(),
+                has_saved: state.has_saved,
                 ..ready
             }),
-            &[],
+            &[deputy.journal.as_fd()],
         )?;
         // Their input waits for the same lock, and so follows the job.
         let relay = |((index, channel), file): ((u16, _), OwnedFd)| {
@@ -261,128 +234,4 @@ fn start(
         deputy.changed.notify_all();
         Ok(Some((id, streams)))
     })
-}
-
-impl Running<'_> {
-    /// Waits until the state `is_ready`, and shows the client meanwhile what takes time. `None`: the host is lost.
-    fn wait(&self, is_ready: impl Fn(&State) -> bool) -> Option<std::sync::MutexGuard<'_, State>> {
-        let mut shown = Progress::default();
-        loop {
-            let state = self.deputy.wait_within(PROGRESS_EVERY, &is_ready);
-            if is_ready(&state) || state.lost.is_some() {
-                return is_ready(&state).then_some(state);
-            }
-            let progress = state.progress;
-            drop(state);
-            if std::mem::replace(&mut shown, progress) != Progress::default()
-                || progress != Progress::default()
-            {
-                // A client that has gone needs no progress.
-                let _ = local::send(
-                    self.client,
-                    &Reply::Progress(
-                        progress,
-                        self.deputy.traffic.sent_bytes() - self.before.sent_bytes,
-                    ),
-                    &[],
-                );
-            }
-        }
-    }
-
-    fn conclude(&self) -> Reply {
-        let has_ended = |state: &State| {
-            state
-                .jobs
-                .get(&self.id)
-                .is_some_and(|job| job.ending.is_some())
-        };
-        let ending = self
-            .wait(has_ended)
-            .and_then(|mut state| state.jobs.get_mut(&self.id)?.ending.take());
-        match ending {
-            Some(Ok(ending)) => self.finish(ending).map_or_else(
-                || self.report_loss(),
-                |outcome| Reply::Ended(Box::new(outcome)),
-            ),
-            Some(Err(why)) => {
-                self.streams.iter().for_each(|stream| stream.abandon());
-                Reply::Failed(shown(&why))
-            }
-            None => self.report_loss(),
-        }
-    }
-
-    fn finish(&self, ending: Ending) -> Option<Outcome> {
-        let ended = Instant::now();
-        // Files that are made here afterwards have to be newer than the job's.
-        let clocks = clock::await_time(ClockId::CLOCK_REALTIME_COARSE, ending.now);
-        let mut problems = std::mem::take(
-            &mut self
-                .wait(|state| state.applied >= ending.after)?
-                .jobs
-                .get_mut(&self.id)?
-                .problems,
-        );
-        let draining = ended.elapsed();
-        problems.extend(
-            clocks.err().map(|seconds| {
-                format!("{}: {}", self.deputy.setup.host, clock::complaint(seconds))
-            }),
-        );
-        problems.extend(
-            self.streams
-                .iter()
-                .filter_map(|stream| stream.finish().err())
-                .map(|error| format!("cannot write the job's output: {error}")),
-        );
-        let after = Usage::of(self.deputy);
-        Some(Outcome {
-            exit: ending.exit,
-            problems,
-            waited: ending.waited,
-            misses: ending.misses,
-            draining,
-            sent_bytes: after.sent_bytes - self.before.sent_bytes,
-            received_bytes: after.received_bytes - self.before.received_bytes,
-            deputy_cpu: after.cpu.saturating_sub(self.before.cpu),
-        })
-    }
-
-    fn report_loss(&self) -> Reply {
-        self.streams.iter().for_each(|stream| _ = stream.finish());
-        let mut mirror = lock(&self.deputy.mirror);
-        mirror.drop_locks();
-        let unfinished = mirror.unfinished();
-        drop(mirror);
-        let mut state = lock(&self.deputy.state);
-        let (host, why) = (
-            &self.deputy.setup.host,
-            state.lost.clone().unwrap_or_default(),
-        );
-        let mut lines = vec![match state.has_ended {
-            true => format!("the job has been killed: its container on {host} was ended"),
-            false => format!(
-                "the job has ended with its container on {host} ({why}): its latest changes of files may be missing here"
-            ),
-        }];
-        lines.extend(
-            state
-                .jobs
-                .remove(&self.id)
-                .into_iter()
-                .flat_map(|job| job.problems),
-        );
-        lines.extend(
-            unfinished
-                .iter()
-                .take(NAMED_MAX)
-                .map(|path| format!("{} is incomplete, and dated back to 1970", path.display())),
-        );
-        lines.extend(
-            (unfinished.len() > NAMED_MAX)
-                .then(|| format!("so are {} more files", unfinished.len() - NAMED_MAX)),
-        );
-        Reply::Lost(lines)
-    }
 }

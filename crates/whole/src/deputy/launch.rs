@@ -3,6 +3,7 @@
 use std::io::{self, Read};
 use std::net::{IpAddr, Ipv4Addr, TcpStream};
 use std::process::Child;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use node::api::server::{Serving, serve_each};
 use node::{listen, supervisor_process};
 use protocol::messages::supervisor_setup::{ByDaemon, RuntimeSetup};
 use protocol::transport::key_bytes::{random_bytes, to_hex};
-use protocol::{Kind, Lane, LaneError, LastingLanes, Receiver, Secret, Sender};
+use protocol::{Closer, Kind, Lane, LaneError, LastingLanes, Receiver, Secret, Sender};
 use sys::thread::SMALL_STACK_BYTES;
 
 use super::{Setup, Way};
@@ -25,6 +26,8 @@ use crate::{threads, wire};
 const START_WITHIN: Duration = Duration::from_secs(30);
 /// How long its last words are waited for.
 const WORDS_WITHIN: Duration = Duration::from_secs(2);
+/// The control lane, and that of the log.
+const LANES: usize = 2;
 /// Any machine may try to connect. Only the runtime knows the secret.
 const GREETINGS: Serving = Serving {
     name: "lane",
@@ -41,6 +44,7 @@ pub(super) struct Launched {
 /// A runtime that has been started.
 pub(super) struct Runtime {
     events: mpsc::Receiver<Event>,
+    pub(super) lanes: Vec<Closer>,
     /// `None`: a daemon has started it.
     child: Option<Child>,
     /// Keeps the login.
@@ -49,7 +53,7 @@ pub(super) struct Runtime {
 
 enum Event {
     /// With the kind and the number of its first frame.
-    Lane(Kind, u64, Box<(Sender, Receiver)>),
+    Lane(Kind, u64, Closer, Box<(Sender, Receiver)>),
     /// With the last line of its log.
     Ended(Option<String>),
 }
@@ -62,14 +66,12 @@ struct Door {
     tunnel: OnceLock<Duration>,
     is_near: bool,
     events: mpsc::Sender<Event>,
+    /// Lanes that have been admitted.
+    admitted: AtomicUsize,
 }
 
 pub(super) fn launch(setup: &Setup) -> anyhow::Result<Launched> {
-    let name = if let Way::Ssh(name) = &setup.way {
-        Some(name.as_str())
-    } else {
-        None
-    };
+    let name = setup.way.daemon();
     let daemon = name
         .map(|name| job_daemon::hold(name)?.context("the daemon that runs ssh has ended"))
         .transpose()?;
@@ -92,12 +94,14 @@ pub(super) fn launch(setup: &Setup) -> anyhow::Result<Launched> {
         tunnel: OnceLock::new(),
         is_near,
         events: events.clone(),
+        admitted: 0.into(),
     });
     let ids = sys::process::ids();
     let told = RuntimeSetup {
         version: cluster::load::JOBS_VERSION,
         by_daemon: taker.as_ref().map(|_| ByDaemon { port: 0, id }),
         whole: Some(wire::VERSION),
+        timeout_s: setup.timeout_s,
         ..RuntimeSetup::new(
             listener.local_addr()?,
             door.secret.to_hex(),
@@ -115,7 +119,7 @@ pub(super) fn launch(setup: &Setup) -> anyhow::Result<Launched> {
         let start = Request::Start {
             node: setup.host.clone(),
             setup: Box::new(told),
-            confined: false,
+            confined: setup.confined.is_some(),
         };
         let (reply, log) = Client::of_job(name)?.ask_and_listen(&start)?;
         if let Reply::Tunnel(round_trip) = reply {
@@ -138,7 +142,8 @@ pub(super) fn launch(setup: &Setup) -> anyhow::Result<Launched> {
     if let Some(taker) = taker {
         threads::spawn("lanes-by-daemon", move || door.admit_all(taker.incoming()))?;
     }
-    let runtime = Runtime {
+    let mut runtime = Runtime {
+        lanes: Vec::new(),
         events: receiver,
         child,
         _daemon: daemon,
@@ -166,6 +171,7 @@ impl Door {
         } else {
             lane.last(&self.lasting)?
         };
+        let closer = lane.shutdown_handle()?;
         let (mut sender, mut receiver) = lane.split()?;
         self.tunnel
             .get()
@@ -177,9 +183,17 @@ impl Door {
         let (kind, number, payload) = (frame.kind, frame.request, frame.payload.to_vec());
         match kind {
             Kind::Resume => self.lasting.resume((sender, receiver), number, &payload),
+            _ if self.admitted.fetch_add(1, Relaxed) >= LANES => {
+                Err(LaneError::Refused("a third lane"))
+            }
             _ => self
                 .events
-                .send(Event::Lane(kind, number, Box::new((sender, receiver))))
+                .send(Event::Lane(
+                    kind,
+                    number,
+                    closer,
+                    Box::new((sender, receiver)),
+                ))
                 .or(Err(LaneError::Closed)),
         }
     }
@@ -187,9 +201,12 @@ impl Door {
 
 impl Runtime {
     /// Waits for its next lane, which has to have this `purpose`.
-    pub(super) fn await_lane(&self, purpose: u64) -> anyhow::Result<(Sender, Receiver)> {
+    pub(super) fn await_lane(&mut self, purpose: u64) -> anyhow::Result<(Sender, Receiver)> {
         match self.events.recv_timeout(START_WITHIN) {
-            Ok(Event::Lane(Kind::Whole, number, lane)) if number == purpose => Ok(*lane),
+            Ok(Event::Lane(Kind::Whole, number, closer, lane)) if number == purpose => {
+                self.lanes.push(closer);
+                Ok(*lane)
+            }
             Ok(Event::Lane(..)) => bail!(
                 "its daemon, or this machine's, is of a release without --whole: install this release, and restart mosd"
             ),

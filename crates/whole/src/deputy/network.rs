@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
+use confine::hints::Denial;
 use socket2::{Domain, SockAddr, Socket};
 use sys::thread::lock;
 
@@ -31,6 +32,15 @@ const FAR_AWAY: [IpAddr; 2] = [
 
 pub(super) fn errno(error: io::Error) -> i32 {
     error.raw_os_error().unwrap_or(libc::EINVAL)
+}
+
+/// Records that `--confine` keeps the container from this address. Returns the job's error.
+pub(super) fn deny(deputy: &Deputy, address: &Endpoint) -> io::Error {
+    lock(&deputy.mirror).note_denial(match address {
+        Endpoint::Internet(_) => Denial::Network,
+        _ => Denial::Other("a Unix socket with an abstract name".to_owned()),
+    });
+    io::Error::from_raw_os_error(libc::EACCES)
 }
 
 /// Returns the wildcard address of the same family.

@@ -108,11 +108,8 @@ fn list(deputy: &Deputy) -> Listing {
     Listing {
         home: deputy.setup.home.clone(),
         cluster: deputy.setup.cluster.clone(),
-        daemon: if let Way::Ssh(name) = &deputy.setup.way {
-            Some(name.clone())
-        } else {
-            None
-        },
+        daemon: deputy.setup.way.daemon().map(str::to_owned),
+        confined: deputy.setup.confined.is_some(),
         kept: Kept::Locked,
         processes: processes.iter().take(PROCESSES_MAX).map(describe).collect(),
         ..Listing::default()

@@ -8,13 +8,14 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 use replica::{
     CHUNK_BYTES, Change, Effect, Extent, Kind, Name, NodeId, Place, Refusal, Replica, Seq, SetAttr,
-    SpoolId, Step, Update, Version,
+    SpoolId, Step, Unmade, Update, Version,
 };
 
 use super::Tree;
 use super::calls::{Call, DIRECTORY_MODE, FILE_MODE, Outcome, TARGET};
-use crate::clock;
+use crate::journal::Journal;
 use crate::mirror::Mirror;
+use crate::{clock, saved};
 
 pub(super) struct Pair {
     home: PathBuf,
@@ -35,7 +36,7 @@ fn require(is_true: bool) -> Result<(), ()> {
 
 impl Pair {
     pub(super) fn new(home: &Path) -> Pair {
-        let (mirror, root) = Mirror::new(home, "host").unwrap();
+        let (mirror, root) = Mirror::new(home, "host", Journal::new().unwrap(), None).unwrap();
         let replica = Replica::new(root.clone(), root.attr.device);
         Pair {
             home: home.to_owned(),
@@ -158,6 +159,17 @@ impl Pair {
             }
         }
         panic!("the two sides do not come to rest");
+    }
+
+    /// Ends both sides at once. Returns the file that the host saves.
+    pub(super) fn crash(self) -> std::fs::File {
+        let file = tempfile::tempfile().unwrap();
+        let read = |spool, buffer: &mut [u8], offset| {
+            buffer.copy_from_slice(&self.spools[&spool][offset as usize..][..buffer.len()]);
+            Ok(())
+        };
+        saved::write(&file, &self.replica.salvage(Unmade::Unconfirmed), read).unwrap();
+        file
     }
 
     pub(super) fn start_job(&mut self) {

@@ -1,6 +1,7 @@
 //! Becoming a job's command, with all that mosexec has inherited.
 
 use std::ffi::{CString, OsString};
+use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -9,10 +10,9 @@ use nix::sys::stat::{Mode, umask};
 use sys::limits::{self, Limit};
 use sys::{process, signal_sets};
 
-use crate::job::Spec;
+use crate::job::{FAILED, Spec, Task};
 
 /// As of env(1).
-const FAILED: i32 = 125;
 const CANNOT_EXECUTE: i32 = 126;
 const NOT_FOUND: i32 = 127;
 /// The variables by which tools that use one core by default are given more, and the text before the number.
@@ -22,8 +22,13 @@ const WORKER_VARIABLES: [(&str, &str); 3] = [
     ("CMAKE_BUILD_PARALLEL_LEVEL", ""),
 ];
 
-/// Executes the command with these open `files`. Returns an exit code if that fails.
-pub(super) fn execute(mut spec: Spec, files: Vec<OwnedFd>) -> i32 {
+/// Executes the command with these open `files`. Returns an exit code if that fails, or if the job is about `saved` changes.
+pub(super) fn execute(mut spec: Spec, files: Vec<OwnedFd>, saved: &[File]) -> i32 {
+    if spec.task != Task::Command {
+        // Higher numbers may be those of the saved changes.
+        let is_standard = |number: &i32| *number <= libc::STDERR_FILENO;
+        (spec.files.iter_mut()).for_each(|file| file.numbers.retain(is_standard));
+    }
     if let Some(number) = spec.jobs {
         add_workers(&mut spec.environment, number.unwrap_or_else(super::cores));
     }
@@ -33,6 +38,10 @@ pub(super) fn execute(mut spec: Spec, files: Vec<OwnedFd>) -> i32 {
     sys::exec::set_environment(spec.environment.iter().filter_map(entry).collect());
     if let Err(error) = place(&spec, files) {
         eprintln!("mosexec: give the command its descriptors: {error}");
+        return FAILED;
+    }
+    if let Some(Err(error)) = spec.is_confined.then(sys::privileges::drop_all) {
+        eprintln!("mosexec: drop the capabilities of the command: {error}");
         return FAILED;
     }
     umask(Mode::from_bits_truncate(spec.umask));
@@ -52,6 +61,9 @@ pub(super) fn execute(mut spec: Spec, files: Vec<OwnedFd>) -> i32 {
     let _ = sys::priority::lower(spec.nice.clamp(0, 19) as u8);
     signal_sets::ignore(spec.ignored);
     signal_sets::block(spec.blocked);
+    if spec.task != Task::Command {
+        return super::fetch::run(saved, &spec.host, spec.task == Task::Fetch);
+    }
     let command = Vec::from_iter(
         spec.command
             .into_iter()

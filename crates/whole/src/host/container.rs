@@ -85,6 +85,11 @@ impl Container {
         }
     }
 
+    /// Returns a pidfd of its init.
+    pub(super) fn pidfd(&self) -> anyhow::Result<OwnedFd> {
+        sys::pidfd::open(self.init).context("open the container's init")
+    }
+
     /// Returns the descriptor of `/dev/fuse` for its root.
     pub(super) fn take_device(&mut self) -> anyhow::Result<OwnedFd> {
         self.device

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Condvar, Mutex, RwLock};
 use std::time::{Duration, Instant};
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 use protocol::messages::supervisor_setup::Storage;
 use replica::{
     CHUNK_BYTES, Effect, Extent, Lock, NodeId, Refusal, Replica, Request, Seq, SpoolId, Update,
@@ -68,6 +68,10 @@ pub(super) struct State {
     pub(super) is_busy: bool,
     /// An fsync below these directories does not wait for home.
     pub(super) temporary: Vec<PathBuf>,
+    /// The files of which home has been told that `--confine` has denied a change.
+    denied: HashSet<NodeId>,
+    /// Frames that have come from home.
+    heard: u64,
     pub(super) is_lost: bool,
 }
 
@@ -100,6 +104,8 @@ impl Files {
             jobs: 0,
             is_busy: false,
             temporary: Vec::new(),
+            denied: HashSet::default(),
+            heard: 0,
             is_lost: false,
         };
         Ok(Files {
@@ -130,15 +136,38 @@ impl Files {
         result
     }
 
+    /// Makes a `call` of the replica that knows all that it needs.
+    pub(super) fn call<T>(
+        &self,
+        call: impl FnOnce(&mut Replica) -> Result<T, Refusal>,
+    ) -> Result<T, Refusal> {
+        self.with(|state| self.call_in(state, call))
+    }
+
+    fn call_in<T>(
+        &self,
+        state: &mut State,
+        call: impl FnOnce(&mut Replica) -> Result<T, Refusal>,
+    ) -> Result<T, Refusal> {
+        let result = call(&mut state.replica);
+        if let Err(Refusal::Denied(id)) = result
+            && state.denied.insert(id)
+        {
+            self.home.send(&ToHome::Denied(id));
+        }
+        result
+    }
+
     /// Makes a `call` of the replica, as often as it needs home, and gives the result or an errno to `done`.
     pub(super) fn serve<T>(
         self: &Arc<Self>,
         mut call: impl FnMut(&mut Replica) -> Result<T, Refusal> + Send + 'static,
         done: impl FnOnce(Result<T, i32>) + Send + 'static,
     ) {
-        let answered = self.with(|state| match call(&mut state.replica) {
+        let answered = self.with(|state| match self.call_in(state, &mut call) {
             Ok(value) => Some((done, Ok(value))),
             Err(Refusal::Errno(errno)) => Some((done, Err(errno))),
+            Err(Refusal::Denied(_)) => Some((done, Err(libc::EACCES))),
             Err(Refusal::Miss(_)) if state.is_lost => Some((done, Err(libc::EIO))),
             Err(Refusal::Miss(request)) => {
                 let again = self.park(move |files, answer| match answer {
@@ -254,14 +283,12 @@ impl Files {
 
     /// Calls `done` when home has a file on its disk.
     pub(super) fn sync(self: &Arc<Self>, id: NodeId, done: Parked) {
+        let done: Parked = Box::new(move |files, answer| {
+            let has_failed = lock(&files.state).replica.has_failed(id);
+            done(files, if has_failed { Err(libc::EIO) } else { answer })
+        });
         let now = self.with(|state| {
-            let names = Vec::from_iter(
-                state
-                    .replica
-                    .places_upwards(id)
-                    .map(|place| place.name.as_os_str()),
-            );
-            let path = PathBuf::from("/").join(PathBuf::from_iter(names.into_iter().rev()));
+            let path = state.replica.path(id);
             if state.is_lost {
                 return Some((done, Err(libc::EIO)));
             } else if state
@@ -307,6 +334,28 @@ impl Files {
         drop(threads::wait(&self.acknowledged, &self.state, |state| {
             state.acknowledged >= seq || state.is_lost
         }));
+    }
+
+    /// Waits until home has applied entry `seq`, or is lost. After the time `limit` it returns whether home has been heard instead.
+    pub(super) fn await_progress(&self, seq: Seq, limit: Duration) -> Option<bool> {
+        let is_over = |state: &State| state.acknowledged >= seq || state.is_lost;
+        let before = lock(&self.state).heard;
+        let state = threads::wait_within(&self.acknowledged, &self.state, limit, is_over);
+        (!is_over(&state)).then_some(state.heard > before)
+    }
+
+    pub(super) fn note_heard(&self) {
+        lock(&self.state).heard += 1;
+    }
+
+    /// Returns whether home sends anything within the time `limit`, when it is asked to.
+    pub(super) fn ping(&self, limit: Duration) -> bool {
+        let (before, since) = (lock(&self.state).heard, Instant::now());
+        self.home.send(&ToHome::Ping);
+        while lock(&self.state).heard == before && since.elapsed() < limit {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        lock(&self.state).heard > before
     }
 
     pub(super) fn has_stale(&self) -> bool {
@@ -357,7 +406,7 @@ impl Files {
         self.make_room(data.len() as u64);
         let _room = self.room.read();
         let (spool, size) = self.with(|state| {
-            let (spool, size) = state.replica.begin_write(id)?;
+            let (spool, size) = self.call_in(state, |replica| replica.begin_write(id))?;
             Ok((
                 Arc::clone(
                     state
@@ -391,6 +440,10 @@ impl Files {
         range: Range<u64>,
     ) -> Result<Result<Vec<u8>, Missing>, i32> {
         let state = lock(&self.state);
+        // The cache may have it from a job that was not confined.
+        if state.replica.attr(id).is_ok_and(|attr| attr.denied.reading) {
+            return Err(libc::EACCES);
+        }
         let extents = state.replica.read(id, range).or(Err(libc::ESTALE))?;
         let spool = extents.iter().find_map(|extent| {
             if let Extent::Spool(spool, _) = extent {

@@ -107,6 +107,7 @@ fn place(dir: INodeNo, name: &OsStr) -> Result<Place, Refusal> {
 fn errno(refusal: Refusal) -> Errno {
     match refusal {
         Refusal::Errno(errno) => Errno::from_i32(errno),
+        Refusal::Denied(_) => Errno::EACCES,
         Refusal::Miss(_) => Errno::EIO,
     }
 }
@@ -237,7 +238,7 @@ impl Root {
         &self,
         call: impl FnOnce(&mut Replica) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        self.files.with(|state| call(&mut state.replica))
+        self.files.call(call)
     }
 
     fn entry(

@@ -20,6 +20,8 @@ use super::{calls, leader, network, root};
 use crate::wire::JobId;
 use crate::{local, threads};
 
+/// A signal that programs do not send.
+const PARENT_IS_DEAD: Signal = Signal::SIGSTKFLT;
 /// The kernel uses no lower id again.
 const PID_MIN: i32 = 300;
 /// `CAP_NET_ADMIN`, `CAP_NET_RAW` and `CAP_SYS_ADMIN`. With them a job of root could change the container's mounts and routes.
@@ -128,13 +130,25 @@ fn serve(parent: &UnixStream, factory: &UnixStream) -> anyhow::Result<()> {
     signal_sets::ignore(0);
     signal_sets::block(u64::MAX);
     let children = Pending::open(signal_sets::of(libc::SIGCHLD))?;
+    let orphaned = Pending::open(signal_sets::of(PARENT_IS_DEAD as i32))?;
+    prctl::set_pdeathsig(PARENT_IS_DEAD)?;
     let mut last = 0;
     loop {
-        let [order, request, _] = threads::poll(
-            [parent.as_fd(), factory.as_fd(), children.as_fd()]
-                .map(|fd| Some((fd, PollFlags::POLLIN))),
+        let [order, request, _, death] = threads::poll(
+            [
+                parent.as_fd(),
+                factory.as_fd(),
+                children.as_fd(),
+                orphaned.as_fd(),
+            ]
+            .map(|fd| Some((fd, PollFlags::POLLIN))),
             None,
         );
+        if !death.is_empty() {
+            // This aborts the FUSE connection. A thread of the parent may wait for a call that nobody will answer, and keep it open.
+            let _ = nix::mount::umount2("/", nix::mount::MntFlags::MNT_FORCE);
+            return Ok(());
+        }
         if !request.is_empty() {
             network::make_socket(factory)?;
         }

@@ -11,7 +11,7 @@ use anyhow::Context;
 use foldhash::HashMap;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::time::ClockId;
-use replica::{Seq, Time};
+use replica::{NodeId, Seq, Time};
 use sys::thread::lock;
 
 use super::Services;
@@ -19,9 +19,11 @@ use super::container::Container;
 use super::files::Files;
 use super::fuse::Kernel;
 use super::init::{FromInit, ToInit};
+use super::keeper::Snapshot;
 use super::leader::Report;
-use super::upload;
-use crate::job::{Channel, Exit, Spec};
+use super::{fetch, upload};
+use crate::job::{Channel, Exit, FILES_MAX, Spec, Task};
+use crate::saved::Saved;
 use crate::sockets::News;
 use crate::stream::{self, End, Side, Stream};
 use crate::wire::{Answer, Ending, Flow, JobId, StreamId, Ticket, ToHome};
@@ -39,6 +41,7 @@ pub(super) enum Order {
     Network(News),
     /// No process is left of the jobs up to this one.
     Empty(JobId),
+    Save(Snapshot),
     List,
     End,
 }
@@ -108,12 +111,13 @@ impl Jobs {
         kernel: Kernel,
         orders: mpsc::Sender<Order>,
     ) -> io::Result<Jobs> {
-        let init = container.socket.try_clone()?;
+        let (init, keeper) = (container.socket.try_clone()?, Arc::clone(&services.keeper));
         threads::spawn("from-init", move || {
             // Sending fails only while this process ends.
             while let Ok((FromInit::Empty(job), _)) = local::receive(&init) {
                 let _ = orders.send(Order::Empty(job));
             }
+            keeper.note_end();
             let _ = orders.send(Order::End);
         })?;
         Ok(Jobs {
@@ -162,6 +166,7 @@ impl Jobs {
                 }
                 Order::Empty(job) if job == self.started => self.report_idle(),
                 Order::Empty(_) => {}
+                Order::Save(snapshot) => self.services.keeper.save(&snapshot),
                 Order::List => {
                     let (home, processes) = (
                         Arc::clone(&self.files.home),
@@ -175,10 +180,14 @@ impl Jobs {
                 Order::End => break,
             }
         }
+        self.services.keeper.kill();
+        self.services.keeper.await_killed();
         self.container.end();
         self.files.with(|state| state.jobs = 0);
         let after = self.services.conclude();
         self.files.await_home(|_| after);
+        // After a conflict home wants a file again.
+        self.files.await_home(|replica| replica.last_refresh());
         // Credits for them keep coming.
         let (connections, network) = (
             self.services.network.connections.all(),
@@ -208,15 +217,16 @@ impl Jobs {
     fn report_idle(&mut self) {
         self.files.with(|state| state.is_busy = false);
         self.streams.retain(|_, stream| !stream.has_ended());
-        let files = Arc::clone(&self.files);
-        // Without the thread the memory stays in use.
-        let _ = threads::spawn("flush", move || files.chunks.flush());
         upload::report_used(&self.files);
         let connections = self.services.network.connections.all();
         connections.iter().for_each(|stream| stream.hang_up());
-        self.files.home.send(&ToHome::Idle {
-            jobs: self.received,
-            after: self.services.conclude(),
+        let (jobs, after) = (self.received, self.services.conclude());
+        self.files.home.send(&ToHome::Idle { jobs, after });
+        let services = Arc::clone(&self.services);
+        // Without the thread the memory stays in use, and the changes are saved only at the container's end.
+        let _ = threads::spawn("idle", move || {
+            services.files.chunks.flush();
+            services.keeper.secure(after);
         });
     }
 
@@ -268,21 +278,7 @@ impl Jobs {
             .with(|state| (state.jobs, state.is_busy) = (state.jobs + 1, true));
         self.files.upload_due.notify_one();
         let watch = move || {
-            // If it fails, the leader's report says why.
-            let _ = local::send(
-                &socket,
-                &spec,
-                &Vec::from_iter(of_job.iter().map(AsFd::as_fd)),
-            );
-            drop((spec, of_job));
-            // The leader has been killed, as at the container's end.
-            let killed = || {
-                Ok(Exit {
-                    status: libc::SIGKILL,
-                    ..Exit::default()
-                })
-            };
-            let report = local::receive(&socket).map_or_else(|_| killed(), |(report, _)| report);
+            let report = follow(&services, &socket, spec, of_job);
             conclude(&services, job, report, &streams, waits);
         };
         threads::spawn("job", watch)
@@ -291,11 +287,61 @@ impl Jobs {
     }
 }
 
+/// Gives a leader its job, and waits for the end. Returns that, and the files that the job was writing if it has been killed.
+fn follow(
+    services: &Services,
+    leader: &UnixStream,
+    spec: Spec,
+    streams: Vec<OwnedFd>,
+) -> (Result<Exit, String>, Vec<NodeId>) {
+    let (keeper, task) = (&services.keeper, spec.task);
+    let mut saved = Vec::new();
+    if task != Task::Command {
+        services.siblings.check();
+        saved = keeper.shelf.take();
+        saved.truncate(FILES_MAX);
+    }
+    let files = streams.iter().map(AsFd::as_fd);
+    let files = Vec::from_iter(files.chain(saved.iter().map(|saved| saved.file.as_fd())));
+    // If it fails, the leader's report says why.
+    let _ = local::send(leader, &spec, &files);
+    drop((spec, streams));
+    let mut incomplete = Vec::new();
+    let exit = loop {
+        match local::receive(leader) {
+            Ok((Report::Abandoned(group), _)) => {
+                incomplete = keeper.being_written(Some(group));
+                // The next receive finds the leader's end.
+                let _ = local::send(leader, &(), &[]);
+            }
+            Ok((Report::Ended(exit), _)) => break exit,
+            // The leader has been killed, as at the container's end.
+            Err(_) => {
+                let exit = Exit {
+                    status: libc::SIGKILL,
+                    ..Exit::default()
+                };
+                return (Ok(exit), keeper.date_back_after_kill());
+            }
+        }
+    };
+    keeper.date_back(&incomplete);
+    if task != Task::Command {
+        // What home fails to make again is saved again.
+        services.files.await_home(|replica| replica.barrier());
+        let is_done = exit.as_ref().is_ok_and(|exit| fetch::is_done(exit.status))
+            && !lock(&services.files.state).is_lost;
+        (saved.into_iter().filter(|_| is_done)).for_each(Saved::remove);
+        keeper.tell_saved(None);
+    }
+    (exit, incomplete)
+}
+
 /// Tells home that a job has ended. `before`: the [waits](Files::waits) at its start.
 fn conclude(
     services: &Services,
     job: JobId,
-    report: Report,
+    (report, incomplete): (Result<Exit, String>, Vec<NodeId>),
     streams: &[Arc<Stream>],
     before: (Duration, u64),
 ) {
@@ -312,6 +358,7 @@ fn conclude(
         now: clock::now(),
         waited: waited - before.0,
         misses: misses - before.1,
+        incomplete,
     });
     files.home.send(&ToHome::Ended(job, ending));
 }

@@ -6,13 +6,14 @@ use std::io::Seek;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::UnixStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use nix::poll::PollFlags;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
 use nix::unistd::{Pid, getpgrp, setpgid, setsid};
+use serde::{Deserialize, Serialize};
 use sys::process::{self, Side};
 use sys::signal_sets::{self, Pending};
 
@@ -25,13 +26,23 @@ use crate::{local, threads};
 /// The signals that a terminal sends to its foreground group, which need not be the command's.
 const OF_TERMINAL: [i32; 3] = [libc::SIGINT, libc::SIGQUIT, libc::SIGTSTP];
 
+/// How long the end of a killed group is waited for, and how often it is looked for.
+const KILLED_WITHIN: Duration = Duration::from_secs(2);
+const LOOK_EVERY: Duration = Duration::from_millis(2);
+
 /// What the leader sends on its socket.
-pub(super) type Report = Result<Exit, String>;
+#[derive(Serialize, Deserialize)]
+pub(super) enum Report {
+    /// mosexec has been killed. This process group is stopped, and is killed when the runtime has answered.
+    Abandoned(i32),
+    Ended(Result<Exit, String>),
+}
 
 struct Leader {
     command: i32,
     /// `None`: mosexec has gone.
     console: Option<Console>,
+    is_abandoned: bool,
     pty: Option<Pty>,
     /// The files that were opened by their paths.
     reopened: Vec<File>,
@@ -40,10 +51,10 @@ struct Leader {
 /// Reports that the job cannot start.
 pub(super) fn refuse(socket: &UnixStream, why: String) {
     // It fails only while the container ends.
-    let _ = local::send(socket, &Report::Err(why), &[]);
+    let _ = local::send(socket, &Report::Ended(Err(why)), &[]);
 }
 
-/// Takes the job's [`Spec`] and streams from `socket`, and runs it. Returns the exit code. All signals are blocked.
+/// Takes the job's [`Spec`], streams and saved changes from `socket`, and runs it. Returns the exit code. All signals are blocked.
 pub(super) fn run(socket: &UnixStream) -> i32 {
     match Leader::start(socket).and_then(|leader| leader.lead(socket)) {
         Ok(()) => 0,
@@ -106,6 +117,7 @@ impl Leader {
                 }
             });
         }
+        let saved = Vec::from_iter(streams.map(File::from));
         // Both sides make the group, so that it exists whichever runs first. EACCES: the command has been executed.
         let enter_group = |pid: i32| _ = setpgid(Pid::from_raw(pid), Pid::from_raw(0));
         let command = match process::fork().context("fork")? {
@@ -113,7 +125,7 @@ impl Leader {
             Side::Child => {
                 enter_group(0);
                 pty.inspect(|pty| pty.give_to(getpgrp()));
-                process::exit_now(command::execute(spec, files))
+                process::exit_now(command::execute(spec, files, &saved))
             }
         };
         enter_group(command);
@@ -121,6 +133,7 @@ impl Leader {
         Ok(Leader {
             command,
             console: Some(console),
+            is_abandoned: false,
             pty,
             reopened,
         })
@@ -135,9 +148,16 @@ impl Leader {
                     self.tell(&FromLeader::Stopped(libc::WSTOPSIG(status)))
                 }
                 Some((_, status)) => break status,
-                None => self.serve(&children),
+                None => self.serve(&children, socket),
             }
         };
+        let since = Instant::now();
+        while self.is_abandoned
+            && signal_sets::kill(-self.command, 0).is_ok()
+            && since.elapsed() < KILLED_WITHIN
+        {
+            std::thread::sleep(LOOK_EVERY);
+        }
         if let Some(pty) = &mut self.pty {
             // Otherwise the end of this process would hang up on those that the command has left.
             pty.give_to(getpgrp());
@@ -166,7 +186,7 @@ impl Leader {
             cpu: Duration::from_micros(cpu as u64),
             offsets,
         };
-        local::send(socket, &Report::Ok(exit), &[])?;
+        local::send(socket, &Report::Ended(Ok(exit)), &[])?;
         self.pty.into_iter().for_each(Pty::outlast_writers);
         Ok(())
     }
@@ -178,7 +198,7 @@ impl Leader {
     }
 
     /// Waits for something to do, and does it.
-    fn serve(&mut self, children: &Pending) {
+    fn serve(&mut self, children: &Pending, socket: &UnixStream) {
         let has_room = !self.console.as_ref().is_some_and(Console::has_unsent);
         let output = self.pty.as_ref().filter(|_| has_room).map(Pty::events);
         let files = [
@@ -192,10 +212,16 @@ impl Leader {
             Some(None) => {
                 // mosexec has been killed, and stands for the command.
                 self.console = None;
-                self.obey(ToLeader::Signal {
-                    signal: libc::SIGKILL,
+                let order = |signal| ToLeader::Signal {
+                    signal,
                     is_for_group: true,
-                });
+                };
+                self.obey(order(libc::SIGSTOP));
+                // It fails only while the container ends.
+                let _ = local::send(socket, &Report::Abandoned(self.command), &[])
+                    .and_then(|()| local::receive::<()>(socket));
+                self.obey(order(libc::SIGKILL));
+                self.is_abandoned = true;
             }
             None => {}
         }

@@ -33,10 +33,16 @@ impl Processes {
             .map(move |pid| (pid, format!("{proc}/{pid}")))
     }
 
-    /// Returns the inode numbers of the regular files that are open for writing. It sends the replica no request.
-    pub(super) fn open_for_writing(&self) -> HashSet<u64> {
+    /// Returns the inode numbers of the regular files that are open for writing, in all processes or in one `group`. It sends the
+    /// replica no request.
+    pub(super) fn open_for_writing(&self, group: Option<i32>) -> HashSet<u64> {
+        let group_of = |directory: &str| {
+            let text = proc_text::read(format!("{directory}/stat")).ok()?;
+            Stat::of(&text).get(Field::Group)
+        };
         let descriptors = self
             .directories()
+            .filter(|(_, directory)| group.is_none() || group_of(directory) == group)
             .filter_map(|(_, directory)| fs::read_dir(directory + "/fd").ok())
             .flatten()
             .flatten();

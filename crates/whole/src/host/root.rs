@@ -9,6 +9,7 @@ use std::path::Path;
 use anyhow::{Context, anyhow};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, umount2};
+use nix::sys::statvfs::{FsFlags, statvfs};
 use sys::process::Ids;
 
 /// Directories that the root may cover for a moment. The first that exists is taken.
@@ -107,7 +108,26 @@ pub(super) fn enter(place: &str) -> anyhow::Result<()> {
     nix::unistd::pivot_root(".", ".")
         .and_then(|()| umount2(".", MntFlags::MNT_DETACH))
         .context("change the root")?;
-    Ok(std::env::set_current_dir("/")?)
+    std::env::set_current_dir("/")?;
+    protect_sys().context("make /sys read-only")
+}
+
+/// Keeps jobs from changing this machine's cgroups, which their user may own.
+fn protect_sys() -> anyhow::Result<()> {
+    let mounts = sys::proc_text::read("/proc/self/mounts")?;
+    let points = mounts.lines().filter_map(|line| line.split(' ').nth(1));
+    for point in points.filter(|point| Path::new(point).starts_with("/sys")) {
+        // One that is hidden or closed to this user is out of the jobs' reach, too.
+        let Ok(found) = statvfs(point) else { continue };
+        // The flags of a mount from outside cannot be cleared.
+        let flags =
+            MsFlags::from_bits_truncate(found.flags().bits()) & (PLAIN | MsFlags::MS_NOEXEC);
+        let flags = flags | MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
+        if !found.flags().contains(FsFlags::ST_RDONLY) {
+            nix::mount::mount(NO_TEXT, point, NO_TEXT, flags, NO_TEXT).context(point.to_owned())?;
+        }
+    }
+    Ok(())
 }
 
 fn make_devices() -> anyhow::Result<()> {

@@ -9,9 +9,11 @@ use protocol::{Kind, Sender};
 use replica::{Change, Seq, Step};
 use sys::thread::lock;
 
+use super::Services;
 use super::files::{Files, State};
 use super::processes::Processes;
 use crate::threads;
+use crate::untold::NAMED_MAX;
 use crate::wire::{self, Batch, Progress, ToHome};
 
 /// An entry is sent after one to two of these.
@@ -33,14 +35,11 @@ struct Upload {
     progress: Progress,
 }
 
-pub(super) fn start(
-    files: &Arc<Files>,
-    processes: &Arc<Processes>,
-    lane: Sender,
-) -> io::Result<()> {
+pub(super) fn start(services: &Services, lane: Sender) -> io::Result<()> {
+    let keeper = Arc::clone(&services.keeper);
     let upload = Upload {
-        files: Arc::clone(files),
-        processes: Arc::clone(processes),
+        files: Arc::clone(&services.files),
+        processes: Arc::clone(&services.processes),
         lane,
         next_tick: Instant::now(),
         young: 0,
@@ -50,9 +49,8 @@ pub(super) fn start(
     };
     threads::spawn("upload", move || {
         let Err(error) = upload.run();
-        // The job's changes have no way home.
-        eprintln!("send the changes of files home: {error:#}");
-        sys::process::exit_now(1)
+        tracing::debug!("send the changes of files home: {error:#}");
+        keeper.lose_home();
     })
 }
 
@@ -92,6 +90,7 @@ impl Upload {
         }
         self.next_tick = Instant::now() + TICK;
         let state = lock(&self.files.state);
+        let overdue = self.ripe.max(state.wanted);
         self.ripe = std::mem::replace(&mut self.young, state.replica.head());
         // Counting takes time, and matters only if somebody waits.
         let unsent_bytes = if state.wanted > state.replica.sent() {
@@ -99,7 +98,19 @@ impl Upload {
         } else {
             0
         };
+        // Home names them if this host is lost.
+        let has_backlog = overdue > state.replica.sent();
+        let unsent = has_backlog.then(|| {
+            let mut files = state.replica.unsent_files();
+            let named = files.by_ref().take(NAMED_MAX);
+            let named = Vec::from_iter(named.map(|(seq, id)| (seq, state.replica.path(id).into())));
+            let count = named.len() + files.count();
+            ToHome::Unsent(named, count as u64)
+        });
         drop(state);
+        if let Some(unsent) = unsent.filter(|_| self.files.home.queued_bytes() == 0) {
+            self.files.home.send(&unsent);
+        }
         report_used(&self.files);
         let waited = self.files.waits().0;
         let is_waiting = waited - std::mem::replace(&mut self.waited, waited) > TICK / 2;
@@ -125,7 +136,7 @@ impl Upload {
             && (state.replica.unsent_entries() > 0 || state.replica.has_unfinished());
         drop(state);
         let open = if needs_writers {
-            self.processes.open_for_writing()
+            self.processes.open_for_writing(None)
         } else {
             HashSet::default()
         };

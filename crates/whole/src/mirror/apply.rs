@@ -6,54 +6,27 @@ use std::os::unix::fs::FileExt;
 
 use foldhash::{HashMap, HashSet};
 use replica::{Change, Kind, NodeId, Place, Seen, Seq, Time, Update};
-use rustix::fs::{
-    AtFlags, FallocateFlags, Mode, OFlags, RenameFlags, Timespec, Timestamps, XattrFlags,
-};
+use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags, RenameFlags, Timestamps, XattrFlags};
 use rustix::io::{Errno, Result};
 
 use super::content::errno;
 use super::create::New;
 use super::status::Status;
 use super::{Mirror, by_proc, is_of_container};
-
-/// The mtime of a file that is being written: older than any of its sources. Some tools take 0 for a missing file.
-const DATED_BACK: Time = Time {
-    seconds: 1,
-    nanos: 0,
-};
-/// Most files that one batch holds open.
-const WRITERS_MAX: usize = 64;
+use crate::clock::timestamps;
 
 /// The state of the batch that is being applied.
 #[derive(Default)]
 pub(super) struct Applying {
     /// Files that it has changed. Their new stamps are no changes of home.
     pub(super) changing: HashSet<NodeId>,
-    writers: HashMap<NodeId, File>,
+    /// Files that it is done with, and their epochs then.
+    changed: HashMap<NodeId, u32>,
 }
 
 impl Applying {
     pub(super) fn is_changing(&self, id: NodeId) -> bool {
         self.changing.contains(&id)
-    }
-}
-
-fn timestamps(atime: Option<Time>, mtime: Option<Time>) -> Timestamps {
-    let spec = |time: Option<Time>, absent| {
-        time.map_or(
-            Timespec {
-                tv_sec: 0,
-                tv_nsec: absent,
-            },
-            |time| Timespec {
-                tv_sec: time.seconds,
-                tv_nsec: time.nanos.into(),
-            },
-        )
-    };
-    Timestamps {
-        last_access: spec(atime, rustix::fs::UTIME_OMIT),
-        last_modification: spec(mtime, rustix::fs::UTIME_NOW),
     }
 }
 
@@ -88,9 +61,13 @@ impl Mirror {
     /// Takes the stamps of the files that the batch has changed.
     pub(super) fn settle(&mut self) {
         self.close_writers();
-        for id in Vec::from_iter(self.applying.changing.iter().copied()) {
+        let mut changed = std::mem::take(&mut self.applying.changed);
+        let epoch = |id: &NodeId| Some((*id, self.nodes.get(id)?.epoch));
+        changed.extend(self.applying.changing.iter().filter_map(epoch));
+        for (id, epoch) in changed {
             if let Ok(status) = self.restat(id)
                 && let Ok(found) = self.describe(id, &status)
+                && found.epoch == epoch
             {
                 self.updates.push(Update::Settled(id, found.attr));
             }
@@ -98,28 +75,22 @@ impl Mirror {
         self.applying.changing.clear();
     }
 
-    fn close_writers(&mut self) {
-        for (id, file) in self.applying.writers.drain() {
-            if self.nodes.get(&id).is_some_and(|known| known.is_unfinished) {
-                // EPERM: it is another user's.
-                let _ = rustix::fs::futimens(&file, &timestamps(None, Some(DATED_BACK)));
-            }
+    /// Takes the stamp of a file now. What happens to it during the rest of the batch is home's change.
+    fn end_change(&mut self, id: NodeId) {
+        // ESTALE: the replica has been told that the file is gone.
+        let _ = self.restat(id);
+        if self.applying.changing.remove(&id)
+            && let Some(known) = self.nodes.get(&id)
+        {
+            self.applying.changed.insert(id, known.epoch);
         }
-    }
-
-    /// Returns the files that the job has begun to write, and not finished.
-    pub(crate) fn unfinished(&self) -> Vec<std::path::PathBuf> {
-        let unfinished = self
-            .nodes
-            .iter()
-            .filter(|(_, known)| known.is_unfinished && !known.names.is_empty());
-        unfinished.map(|(id, _)| self.path(*id)).collect()
     }
 
     /// Looks for home's changes of a file, before the batch changes it.
     pub(super) fn begin_change(&mut self, id: NodeId) -> Result<()> {
         if !self.applying.is_changing(id) {
             self.restat(id)?;
+            self.check_writable(id)?;
             self.applying.changing.insert(id);
             self.watches.audited.insert(id);
         }
@@ -202,7 +173,12 @@ impl Mirror {
             Change::Xattr { node, name, value } => {
                 self.change_xattr(*node, name, value.as_ref().map(|value| &value[..]))
             }
-            Change::Times { file, atime, mtime } => self.set_times(*file, *atime, *mtime),
+            Change::Times { file, atime, mtime } => {
+                self.set_times(*file, *atime, *mtime)?;
+                self.unfinished.end(file.node);
+                self.end_change(file.node);
+                Ok(())
+            }
             Change::Sync(id) => self.sync(*id),
             Change::Unlock { node, lock } => {
                 self.locks.lower(*node, *lock);
@@ -274,7 +250,9 @@ impl Mirror {
         if !was_last {
             return;
         }
-        self.applying.writers.remove(&id);
+        self.unfinished.writers.remove(&id);
+        self.unfinished.end(id);
+        self.applying.changed.remove(&id);
         self.applying.changing.remove(&id);
         self.orphans.remove(&id);
         self.open_directories.remove(&id);
@@ -339,6 +317,14 @@ impl Mirror {
                 flags,
             )
         };
+        // The journal names files by their paths.
+        let moves_unfinished = [id]
+            .into_iter()
+            .chain(other)
+            .any(|id| self.unfinished.has(id) || self.listing(id).is_ok());
+        if moves_unfinished {
+            self.close_writers();
+        }
         match rename(flags) {
             // NFS takes no flags.
             Err(Errno::INVAL) if flags == RenameFlags::NOREPLACE => rename(RenameFlags::empty())?,
@@ -349,14 +335,10 @@ impl Mirror {
         other
             .filter(|_| !is_exchange)
             .inspect(|other| self.forget_removed(*other, was_last));
-        Ok(())
-    }
-
-    pub(super) fn add_writer(&mut self, id: NodeId, file: File) {
-        if self.applying.writers.len() >= WRITERS_MAX {
+        if moves_unfinished {
             self.close_writers();
         }
-        self.applying.writers.insert(id, file);
+        Ok(())
     }
 
     /// Opens a file with `O_PATH`, to change its attributes. `ELOOP`: it is a symbolic link, whose target that would change.
@@ -392,12 +374,17 @@ impl Mirror {
             Ok(()) if !is_append && self.is_outdated(file) => self.divert_content(file)?,
             begun => begun?,
         }
-        if !self.applying.writers.contains_key(&id) {
+        let was_writing = self.unfinished.is_writing(id);
+        if !self.unfinished.writers.contains_key(&id) {
+            self.prepare_writer();
             let opened = self.as_owner(id, |mirror| mirror.open_file(id, OFlags::WRONLY))?;
-            self.add_writer(id, opened);
+            self.unfinished.writers.insert(id, opened);
         }
-        self.known_mut(id)?.is_unfinished = true;
-        self.applying.writers.get(&id).ok_or(Errno::BADF)
+        // A file that has home's appends, too, must not hide them behind an old date.
+        if !was_writing && !self.is_outdated(file) {
+            self.unfinished.begin(id, self.path(id));
+        }
+        self.unfinished.writers.get(&id).ok_or(Errno::BADF)
     }
 
     fn append(&mut self, file: Seen, offset: u64, data: &[u8]) -> Result<()> {
@@ -412,6 +399,7 @@ impl Mirror {
             let known = self.known_mut(file.node)?;
             known.epoch = known.epoch.wrapping_add(1);
             known.written = known.epoch;
+            self.unfinished.end(file.node);
             self.refresh(file.node)?;
         }
         Ok(())
@@ -459,8 +447,7 @@ impl Mirror {
             Err(Errno::STALE) => return Ok(()),
             begun => begun?,
         }
-        let (is_outdated, known) = (self.is_outdated(file), self.known_mut(id)?);
-        let was_unfinished = std::mem::take(&mut known.is_unfinished);
+        let (is_outdated, was_unfinished) = (self.is_outdated(file), self.unfinished.has(id));
         if is_outdated && !was_unfinished || id == NodeId::ROOT {
             return Ok(());
         }
@@ -488,13 +475,18 @@ impl Mirror {
     }
 
     fn sync(&mut self, id: NodeId) -> Result<()> {
-        let opened = match self.applying.writers.get(&id) {
-            Some(writer) => return writer.sync_all().map_err(errno),
+        let opened = match self.unfinished.writers.get(&id) {
+            Some(writer) => writer.try_clone().map_err(errno),
             None if self.listing(id).is_ok() => self.open_listing(id).map(File::from),
             None => self
                 .open_file(id, OFlags::RDONLY)
                 .or_else(|_| self.open_file(id, OFlags::WRONLY)),
         };
+        // Home has time for changes of its own meanwhile.
+        self.close_writers();
+        Vec::from_iter(self.applying.changing.iter().copied())
+            .into_iter()
+            .for_each(|id| self.end_change(id));
         match opened {
             Err(Errno::STALE) => Ok(()),
             opened => opened?.sync_all().map_err(errno),

@@ -5,7 +5,7 @@ use std::os::fd::AsFd;
 
 use foldhash::{HashMap, HashSet};
 use replica::{Change, Name, NodeId, Place, Seen, Update};
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::io::{Errno, Result};
 
 use super::Mirror;
@@ -27,6 +27,8 @@ pub(super) struct Conflicts {
     /// Files and names that differ from the job's, because a change has failed. The job keeps its view until it ends.
     failed: HashSet<NodeId>,
     failed_places: HashSet<Place>,
+    /// Whether the replica has been told of a failure.
+    has_unmade: bool,
     problems: Vec<String>,
     untold: usize,
 }
@@ -41,6 +43,11 @@ impl Conflicts {
         }
     }
 
+    /// Returns the number of records.
+    pub(super) fn len(&self) -> usize {
+        self.diverted.len() + self.failed.len() + self.failed_places.len()
+    }
+
     pub(super) fn report(&mut self, problem: String) {
         match self.problems.len() < PROBLEMS_MAX {
             true => self.problems.push(problem),
@@ -49,29 +56,29 @@ impl Conflicts {
     }
 }
 
+/// Returns the names to try for the version of file `name` that a job on `host` has made.
+pub(crate) fn conflict_names(name: &[u8], host: &str) -> impl Iterator<Item = Name> {
+    let stem = &name[..name.len().min(STEM_BYTES_MAX)];
+    let host = host.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
+    (1..=NAMES_MAX).filter_map(move |number| {
+        let suffix = format!(".conflict-{host:.64}-{number}");
+        Name::new(&[stem, suffix.as_bytes()].concat())
+    })
+}
+
 /// Returns the file and the names that a change is about, and a verb for it.
 fn subject(change: &Change) -> Option<(NodeId, Vec<&Place>, &'static str)> {
-    Some(match change {
-        Change::Create { place, node, .. } => (*node, vec![place], "create"),
-        Change::Link { place, node } => (*node, vec![place], "link"),
-        Change::Remove { place, file } => (file.node, vec![place], "remove"),
-        Change::Rename { from, to, node, .. } => (*node, vec![from, to], "rename"),
-        Change::Truncate { file, .. } | Change::Write { file, .. } | Change::Punch { file, .. } => {
-            (file.node, Vec::new(), "write")
-        }
-        Change::Mode { node, .. } | Change::Xattr { node, .. } => {
-            (*node, Vec::new(), "change the attributes of")
-        }
-        Change::Times { file, .. } => (file.node, Vec::new(), "set the times of"),
-        Change::Sync(node) => (*node, Vec::new(), "sync"),
-        Change::Keep(_)
-        | Change::Release(_)
-        | Change::Unlock { .. }
-        | Change::RefreshName(_)
-        | Change::RefreshFile(_) => {
-            return None;
-        }
-    })
+    let (places, verb) = match change {
+        Change::Create { place, .. } => (vec![place], "create"),
+        Change::Link { place, .. } => (vec![place], "link"),
+        Change::Remove { place, .. } => (vec![place], "remove"),
+        Change::Rename { from, to, .. } => (vec![from, to], "rename"),
+        Change::Mode { .. } | Change::Xattr { .. } => (Vec::new(), "change the attributes of"),
+        Change::Times { .. } => (Vec::new(), "set the times of"),
+        Change::Sync(_) => (Vec::new(), "sync"),
+        _ => (Vec::new(), "write"),
+    };
+    Some((change.subject()?, places, verb))
 }
 
 impl Mirror {
@@ -114,6 +121,8 @@ impl Mirror {
             self.conflicts.damaged.insert(id);
         }
         self.conflicts.failed.insert(id);
+        self.conflicts.has_unmade = true;
+        self.updates.push(Update::Failed(id));
         self.conflicts
             .failed_places
             .extend(places.iter().copied().cloned());
@@ -137,8 +146,15 @@ impl Mirror {
         self.leave_out(change, id, &places);
     }
 
-    /// Replaces the job's view of failed changes with home's.
-    pub(super) fn withdraw_failures(&mut self) {
+    /// Whether a change has failed that is not withdrawn yet.
+    pub(crate) fn has_unmade(&self) -> bool {
+        self.conflicts.has_unmade
+    }
+
+    /// Replaces the job's view of failed changes with home's. The host saves them first.
+    pub(crate) fn withdraw_failures(&mut self) {
+        let has_unmade = std::mem::take(&mut self.conflicts.has_unmade);
+        self.updates.extend(has_unmade.then_some(Update::Withdrawn));
         let failed = std::mem::take(&mut self.conflicts.failed);
         let places = std::mem::take(&mut self.conflicts.failed_places);
         let named = HashSet::from_iter(
@@ -176,10 +192,7 @@ impl Mirror {
 
     /// Returns a free name beside `place`, for the job's file `id`.
     pub(super) fn divert_name(&mut self, place: &Place, id: NodeId) -> Result<Place> {
-        let stem = &place.name.as_bytes()[..place.name.as_bytes().len().min(STEM_BYTES_MAX)];
-        for number in 1..=NAMES_MAX {
-            let suffix = format!(".conflict-{:.64}-{number}", self.host);
-            let name = Name::new(&[stem, suffix.as_bytes()].concat()).ok_or(Errno::INVAL)?;
+        for name in conflict_names(place.name.as_bytes(), &self.host.clone()) {
             let beside = Place {
                 dir: place.dir,
                 name,
@@ -242,23 +255,31 @@ impl Mirror {
         let beside = self.divert_name(&place, id)?;
         let dir = self.open_directory(beside.dir)?;
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let mut copy = File::from(rustix::fs::openat(
-            &dir,
-            beside.name.as_bytes(),
-            flags,
-            Mode::from_raw_mode(mode.into()),
-        )?);
-        original
-            .map(|mut original| std::io::copy(&mut original, &mut copy))
-            .transpose()
-            .map_err(errno)?;
+        let mode = Mode::from_raw_mode(mode.into());
+        self.close_writers();
+        self.unfinished.begin(id, self.path_at(&beside));
+        let copy = rustix::fs::openat(&dir, beside.name.as_bytes(), flags, mode).and_then(|copy| {
+            let mut copy = File::from(copy);
+            let copied = original.map(|mut original| std::io::copy(&mut original, &mut copy));
+            // The job's version stays on the host.
+            let remove =
+                |_: &_| _ = rustix::fs::unlinkat(&dir, beside.name.as_bytes(), AtFlags::empty());
+            copied
+                .transpose()
+                .map_err(errno)
+                .inspect_err(remove)
+                .and(Ok(copy))
+        });
+        self.unfinished.end(id);
+        let copy = copy?;
         names.iter().for_each(|name| self.set_entry(name, None));
         self.release(id);
+        self.unfinished.begin(id, self.path_at(&beside));
         self.add(Some(id), &Status::at(dir.as_fd(), &beside.name)?);
         self.known_mut(id)?.epoch = file.epoch;
         self.set_entry(&beside, Some(id));
         self.begin_change(id)?;
-        self.add_writer(id, copy);
+        self.unfinished.writers.insert(id, copy);
         self.updates.push(Update::Diverted(id));
         self.conflicts.failed.insert(id);
         // Home's file gets a new id.

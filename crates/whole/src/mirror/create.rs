@@ -43,8 +43,11 @@ impl Mirror {
         let (dir, name) = (self.open_directory(place.dir)?, place.name.as_bytes());
         match kind {
             Kind::File => {
-                let file = self.create_file(&dir, name, new)?;
-                self.add_writer(id, file);
+                self.prepare_writer();
+                self.unfinished.begin(id, self.path_at(&place));
+                let file = self.create_file(&dir, name, new);
+                let file = file.inspect_err(|_| self.unfinished.end(id))?;
+                self.unfinished.writers.insert(id, file);
             }
             Kind::Directory => rustix::fs::mkdirat(&dir, name, mode)?,
             Kind::Symlink => rustix::fs::symlinkat(new.target, &dir, name)?,
@@ -56,7 +59,6 @@ impl Mirror {
         self.set_entry(&place, Some(id));
         self.applying.changing.insert(id);
         self.watches.audited.insert(id);
-        self.known_mut(id)?.is_unfinished = kind == Kind::File;
         if kind == Kind::Directory {
             self.watch(id)?;
             self.listing_mut(id)?.is_complete = true;

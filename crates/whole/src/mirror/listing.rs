@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::mem::MaybeUninit;
 use std::path::{Component, Path};
 
+use confine::hints::Denial;
 use replica::{Kind, Name, NodeId, Place, Request, Update};
 use rustix::fs::RawDir;
 use rustix::io::{Errno, Result};
@@ -67,6 +68,10 @@ impl Mirror {
                 }
                 Err(errno) => Err(errno),
             },
+            Request::List(dir) if self.denied(*dir).reading => {
+                self.note_denial(Denial::Read(self.path(*dir)));
+                Err(Errno::ACCESS)
+            }
             Request::List(dir) => self.list(*dir, usize::MAX).map(drop),
         }
     }

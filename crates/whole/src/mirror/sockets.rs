@@ -15,7 +15,7 @@ impl Mirror {
     /// Opens the file of a socket with `O_PATH`.
     pub(crate) fn open_socket(&mut self, id: NodeId) -> Result<OwnedFd> {
         match self.restat(id)?.identity.kind {
-            Kind::Socket => self.locate(id),
+            Kind::Socket => self.check_writable(id).and_then(|()| self.locate(id)),
             _ => Err(Errno::CONNREFUSED),
         }
     }

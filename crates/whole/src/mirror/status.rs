@@ -26,6 +26,12 @@ pub(super) struct Identity {
     pub(super) kind: Kind,
 }
 
+impl Identity {
+    pub(super) fn inode(&self) -> (u64, u64) {
+        (self.device, self.ino)
+    }
+}
+
 /// Changes whenever the file does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stamp {
@@ -44,6 +50,18 @@ pub(super) struct Status {
     pub(super) nlink: u32,
     blocks: u64,
     atime: Time,
+}
+
+pub(crate) fn kind_of(file_type: FileType) -> Kind {
+    match file_type {
+        FileType::Directory => Kind::Directory,
+        FileType::Symlink => Kind::Symlink,
+        FileType::Fifo => Kind::Fifo,
+        FileType::Socket => Kind::Socket,
+        FileType::CharacterDevice => Kind::CharDevice,
+        FileType::BlockDevice => Kind::BlockDevice,
+        FileType::RegularFile | FileType::Unknown => Kind::File,
+    }
 }
 
 impl Status {
@@ -66,15 +84,7 @@ impl Status {
             seconds: time.tv_sec,
             nanos: time.tv_nsec,
         };
-        let kind = match FileType::from_raw_mode(found.stx_mode.into()) {
-            FileType::Directory => Kind::Directory,
-            FileType::Symlink => Kind::Symlink,
-            FileType::Fifo => Kind::Fifo,
-            FileType::Socket => Kind::Socket,
-            FileType::CharacterDevice => Kind::CharDevice,
-            FileType::BlockDevice => Kind::BlockDevice,
-            FileType::RegularFile | FileType::Unknown => Kind::File,
-        };
+        let kind = kind_of(FileType::from_raw_mode(found.stx_mode.into()));
         Ok(Status {
             identity: Identity {
                 mount: found.stx_mnt_id,
@@ -99,7 +109,7 @@ impl Status {
 
     /// Whether it can be changed by a name in a directory that is not watched.
     pub(super) fn has_aliases(&self) -> bool {
-        self.nlink > 1 && self.identity.kind == Kind::File
+        self.nlink > 1 && self.identity.kind != Kind::Directory
     }
 }
 
@@ -107,10 +117,11 @@ impl Status {
 pub(super) struct Rights {
     uid: u32,
     groups: Vec<u32>,
+    has_capabilities: bool,
 }
 
 impl Rights {
-    pub(super) fn of_process() -> Rights {
+    pub(super) fn of_process(is_confined: bool) -> Rights {
         let ids = sys::process::ids();
         let further = nix::unistd::getgroups()
             .unwrap_or_default()
@@ -119,13 +130,14 @@ impl Rights {
         Rights {
             uid: ids.uid,
             groups: further.chain([ids.gid]).collect(),
+            has_capabilities: ids.uid == 0 && !is_confined,
         }
     }
 
     /// Root of a user namespace has no rights over the files of users that it lacks.
     fn owns(&self, status: &Status) -> bool {
         status.uid == self.uid
-            || self.uid == 0
+            || self.has_capabilities
                 && (status.uid != sys::confinement::NOBODY
                     || sys::confinement::has_user(status.uid))
     }
@@ -216,6 +228,7 @@ impl Mirror {
             kind,
             mode: status.mode,
             ownership,
+            denied: self.denied(id),
             mount,
             device,
             ino,

@@ -70,6 +70,9 @@ impl Mirror {
         self.watches
             .audited
             .extend(used.iter().filter(|id| self.nodes.contains_key(id)));
+        if self.grants.is_some() {
+            used.iter().for_each(|id| self.note_unreadable(*id));
+        }
     }
 
     pub(super) fn watch(&mut self, dir: NodeId) -> Result<()> {
@@ -168,11 +171,10 @@ impl Mirror {
             ));
         }
         places.retain(|place| self.entry(place).is_some());
-        // A directory that has been renamed is found again by a later event.
-        places.retain(|place| self.observe(place).is_err());
-        for place in places {
-            // ESTALE: its directory is gone.
-            let _ = self.observe(&place);
+        // A directory that has been renamed is found again by a later event. The directories of the rest are gone.
+        let mut before = usize::MAX;
+        while places.len() < std::mem::replace(&mut before, places.len()) {
+            places.retain(|place| self.observe(place).is_err());
         }
         dirs.into_iter().for_each(|dir| _ = self.restat(dir));
     }

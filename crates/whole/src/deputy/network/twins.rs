@@ -101,6 +101,10 @@ impl Twins {
         Arc::into_inner(self.remove(&mut lock(&self.table), twin)?)
     }
 
+    pub(in crate::deputy) fn has(&self, twin: Twin) -> bool {
+        lock(&self.table).sockets.contains_key(&twin)
+    }
+
     /// Closes all. The container is lost.
     pub(in crate::deputy) fn clear(&self) {
         *lock(&self.table) = Table::default();
@@ -162,6 +166,12 @@ impl Twins {
                 table.add(twin, Domain::UNIX, kind).ok(),
                 Work::Listen(node),
             ),
+            Notice::Datagram { twin, to, .. } if !deputy.may_use(&Endpoint::Internet(to)) => {
+                drop(table);
+                super::deny(deputy, &Endpoint::Internet(to));
+                // No other error ends the wait for a name server.
+                return tell(deputy, twin, to, Err(libc::ECONNREFUSED));
+            }
             Notice::Datagram {
                 twin,
                 to,

@@ -5,6 +5,8 @@
 //! `$PORT` a port on loopback, `$SEGMENT` a System V segment, `$CACHED` a file in the home proxy's cache.
 #![allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 
+mod container;
+
 use libc::*;
 use protocol::messages::batch;
 use protocol::messages::calls::{MapFlags, MapRequest};
@@ -209,6 +211,9 @@ fn main() {
         port.parse().unwrap(),
         segment.parse().unwrap(),
     );
+    if setup.whole.is_some() {
+        return container::run(&setup, &outside, port);
+    }
     let mut control = connect(&setup);
     let (node, processor) = (setup.node, setup.processor.clone());
     let ready = ToHome::Ready {

@@ -1,0 +1,64 @@
+//! The [`Contact`] with the host, while the container has work. An idle container is checked by the next job instead.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use node::probes::{self, DOUBT_AFTER, Inquiry, SAMPLE_EVERY};
+use protocol::Closer;
+use protocol::contact::{self, Answer, Contact, Loss, News, Sample, Stake};
+
+use super::Deputy;
+
+/// Follows the contact by these `lanes`, until the host is lost.
+pub(super) fn follow(deputy: &Arc<Deputy>, lanes: &[Closer]) {
+    while deputy.wait(|state| !state.is_idle()).lost.is_none() {
+        if let Some(loss) = follow_while_busy(deputy, lanes) {
+            let why = match loss {
+                Loss::Timeout => "it no longer answers",
+                Loss::Proof => "it answers, but the container is gone",
+            };
+            return deputy.lose(why.to_owned());
+        }
+        deputy.change(|state| state.silence = None);
+    }
+}
+
+fn follow_while_busy(deputy: &Deputy, lanes: &[Closer]) -> Option<Loss> {
+    let (setup, daemon) = (&deputy.setup, deputy.setup.way.daemon());
+    let timeout = setup.timeout_s.map(Duration::from_secs);
+    let mut contact = Contact::new(timeout.unwrap_or(contact::TIMEOUT));
+    let (mut sampled, mut inquiry) = (Instant::now(), Inquiry::default());
+    loop {
+        std::thread::sleep(SAMPLE_EVERY);
+        let runtime = {
+            let state = sys::thread::lock(&deputy.state);
+            (!state.is_idle() && state.lost.is_none()).then_some(state.runtime)?
+        };
+        let direct = lanes.iter().filter_map(Closer::unheard_for).min();
+        let uses_tunnel = daemon.is_some() && lanes.iter().any(Closer::is_loopback);
+        let tunnel = uses_tunnel.then(|| probes::tunnel_unheard_for(daemon, &setup.host));
+        let unheard = direct.max(tunnel.flatten()).unwrap_or_default();
+        let answer = match unheard < DOUBT_AFTER {
+            true => {
+                inquiry = Inquiry::default();
+                Answer::None
+            }
+            false => inquiry.latest(daemon, &setup.host, runtime),
+        };
+        let sample = Sample {
+            step: std::mem::replace(&mut sampled, Instant::now()).elapsed(),
+            unheard,
+            answer,
+            stake: Stake::Processes,
+        };
+        match contact.observe(sample) {
+            Some(News::Silent(wait)) => {
+                let since = Instant::now().checked_sub(unheard).unwrap_or(sampled);
+                deputy.change(|state| state.silence = Some((since, wait)));
+            }
+            Some(News::Back(_)) => deputy.change(|state| state.silence = None),
+            Some(News::Lost(loss)) => return Some(loss),
+            None => {}
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! The jobs of `--fetch` and `--discard`. The leader's child is their command.
+
+use std::fs::File;
+use std::io::Write;
+
+use node::api::job::shown;
+
+use crate::job::{FAILED, NOT_WRITTEN};
+use crate::saved::{self, Replayed};
+use crate::untold::{self, NAMED_MAX};
+
+fn say(lines: impl IntoIterator<Item = String>) {
+    for line in lines {
+        // Nothing can be done if standard error does not take it.
+        let _ = writeln!(std::io::stderr(), "mosexec: {}", shown(&line));
+    }
+}
+
+fn first_of(mut lines: Vec<String>) -> impl Iterator<Item = String> {
+    let more = lines.split_off(lines.len().min(NAMED_MAX)).len();
+    let more = (more > 0).then(|| format!("the same holds for {more} more files"));
+    lines.into_iter().chain(more)
+}
+
+/// Makes the `saved` changes, if they `are_wanted`. Returns the exit code, which [`is_done`] judges.
+pub(super) fn run(saved: &[File], host: &str, are_wanted: bool) -> i32 {
+    let mut told = Replayed::default();
+    for file in saved.iter().filter(|_| are_wanted) {
+        saved::replay(file, "/".as_ref(), host, &mut told);
+    }
+    let (code, summary) = match () {
+        () if saved.is_empty() => (0, format!("{host} has no changes that did not reach home")),
+        () if !are_wanted => (0, format!("the changes that {host} has kept are discarded")),
+        () if !told.errors.is_empty() => (
+            FAILED,
+            format!(
+                "{host} keeps the changes: mend the cause and fetch them again, or --discard them"
+            ),
+        ),
+        () => (
+            if told.conflicts.is_empty() {
+                0
+            } else {
+                NOT_WRITTEN
+            },
+            match told.files {
+                1 => format!("the changes of 1 file are fetched from {host}"),
+                files => format!("the changes of {files} files are fetched from {host}"),
+            },
+        ),
+    };
+    say(untold::incomplete(&told.incomplete));
+    say(first_of(told.conflicts).chain(first_of(told.errors)));
+    say([summary]);
+    code
+}
+
+/// Whether a job with this status of waitpid(2) is done with the saved changes.
+pub(super) fn is_done(status: i32) -> bool {
+    libc::WIFEXITED(status) && [0, NOT_WRITTEN].contains(&libc::WEXITSTATUS(status))
+}

@@ -1,0 +1,122 @@
+//! kill -9 of each part, and changes that home cannot make: home's files are sound, the user is told, and `--fetch` gets the rest.
+
+use super::{NOTHING_LEFT, output, run};
+
+/// `pause JOB` starts a job, and returns when its command has stopped itself. `$inner` is that command, `$job` its mosexec.
+const PAUSE: &str = r#"pause() {
+    $W sh -c "touch ready; ls > /dev/null; $1" 2> said & job=$!
+    await 'test -e ready && grep -q "^State:.T" /proc/$job/status'
+    inner=$(pgrep -f '^sh -c touch ready'); deputy=$(mosctl containers | awk 'NR == 2 { print $2 }')
+}
+dated_back() { find "$@" -type f ! -newermt 1971-01-01; }
+"#;
+
+#[test]
+fn what_a_killed_deputy_has_not_got_is_fetched() {
+    let said = run(&format!(
+        r#"{PAUSE}mkdir old; echo 1 > old/kept; echo 2 > gone; echo 3 > both; seq 50000 > long; cp long expected; echo end >> expected
+        pause 'mv ready moved; cp moved ready; rm moved; ls old > /dev/null; sleep 0; kill -STOP $$
+            mv old new; rm gone; echo job > both; echo end >> long; echo made > new/made; exec 3> half; echo part >&3; exec sleep 1000'
+        kill -STOP $deputy; kill -CONT $inner; await 'pgrep -f "^sleep 1000" > /dev/null'; kill -9 $deputy; kill -CONT $job
+        wait $job 2> /dev/null; echo $?; {NOTHING_LEFT}; grep -c -e --fetch said; echo home > both; ls -d old gone
+        $W true 2>&1; $W --fetch 2>&1 | sed "s|$PWD/||g"; echo ${{PIPESTATUS[0]}}
+        cat new/* both* half; cmp long expected; dated_back .; ls -d old gone 2> /dev/null; $W --fetch 2>&1"#
+    ));
+    assert_eq!(
+        said.stdout,
+        "137\n1\ngone\nold\n\
+         mosexec: changes of an earlier job are missing here: mosexec --whole --fetch gets them from 2, and --discard drops them\n\
+         mosexec: half is incomplete, and dated back to 1970\n\
+         mosexec: both has been changed both at home and by the job: the job's version is both.conflict-2-1\n\
+         mosexec: the changes of 5 files are fetched from 2\n74\n1\nmade\nhome\njob\npart\n./half\n\
+         mosexec: 2 has no changes that did not reach home\n",
+        "{said:?}"
+    );
+}
+
+/// strace kills the deputy when it is about to date a file back, which it has just written.
+#[test]
+fn a_deputy_that_is_killed_within_a_batch_leaves_no_file_that_looks_finished() {
+    // Either of the two survivors is enough.
+    for disable in ["pkill -9 homenode-guard", "kill -STOP $job"] {
+        let said = run(&format!(
+            r#"{PAUSE}pause 'kill -STOP $$; until [ -e go ]; do sleep 0.05; done; exec 3> half; echo part >&3; sleep 1000'
+            kill -CONT $job; await '! grep -q "^State:.T" /proc/$inner/status'; {disable}
+            strace -f -p $deputy -o /dev/null -e trace=utimensat -P $PWD/half -e inject=utimensat:signal=KILL 2> attached &
+            await 'grep -qs attached attached'; touch go; await 'test -s half && test -n "$(dated_back half)"'
+            kill -CONT $job; wait; {NOTHING_LEFT}; grep -c 'half is incomplete' said"#
+        ));
+        assert_eq!(said.stdout, "1\n", "{said:?}");
+    }
+}
+
+#[test]
+fn the_files_of_a_killed_job_do_not_look_finished() {
+    for (kill, teller) in [
+        (
+            "kill -9 $job",
+            "await 'mosctl containers | grep -q \" in \"'; $W true 2> said",
+        ),
+        (
+            "kill -9 $job; await 'test -n \"$(dated_back half)\"'; mosctl containers --end",
+            &format!("{NOTHING_LEFT}; $W true 2> said"),
+        ),
+        ("mosctl containers --end", "true"),
+        ("pkill -9 homenode-init", "true"),
+    ] {
+        let said = run(&format!(
+            r#"{PAUSE}echo old > opened; pause 'echo whole > done; sync done; exec 3> half 4>> opened; echo part >&3; kill -STOP $$; sleep 1000'
+            kill -CONT $job; await 'test -s half'; {kill}; wait $job 2> /dev/null; echo $?; {teller}; dated_back done half opened; grep -c 'half is incomplete' said"#
+        ));
+        assert_eq!(said.stdout, "137\nhalf\n1\n", "{kill}: {said:?}");
+    }
+}
+
+/// The runtime is told that a name is gone while a lookup beside it waits for home, so one of its threads waits for that lookup.
+#[test]
+fn a_killed_runtime_leaves_no_process_that_waits_for_it() {
+    let said = run(&format!(
+        r#"{PAUSE}mkdir large; (cd large; touch $(seq 9000)); pause 'test -e large/1; kill -STOP $$; test -e large/2'
+        runtime=$(pgrep -P $deputy homenode-runtim); kill -STOP $runtime; kill -CONT $inner; await 'grep -q "^State:.[DS]" /proc/$inner/status'
+        queued() {{ ss -tnp | awk "/pid=$runtime,/ {{ sum += \$2 }} END {{ print sum }}"; }}
+        before=$(queued); rm large/1; await '[ $(queued) -gt $before ]'; kill -STOP $deputy; kill -CONT $runtime
+        await 'grep -qs "^State:.D" /proc/$runtime/task/*/status'
+        kill -9 $runtime; await '! test -e /proc/$inner'; kill -CONT $deputy $job; wait $job 2> /dev/null; echo $?; {NOTHING_LEFT}"#
+    ));
+    assert_eq!(said.stdout, "137\n", "{said:?}");
+}
+
+#[test]
+fn what_a_full_disk_has_refused_is_fetched_when_it_has_room() {
+    let said = output(
+        r#"head -c 3000000 /dev/urandom > given; mkdir small
+        cat > script <<'END'
+mount -t tmpfs -o size=4m none small; cd small; cp ../given filler; echo old > result
+$W sh -c 'cp ../given part; mv part result' 2> ../said; echo $?; cat result; grep -c 'No space left\|--fetch' ../said
+$W -q cat result; $W --fetch 2> /dev/null; echo $?
+$W --linger 0 true 2>&1 | grep -c -e --fetch; rm filler; $W --fetch 2> /dev/null; echo $?; cmp ../given result; ls; $W true
+$W cp ../given more 2> /dev/null; $W --discard 2>&1; $W true; mosctl containers --end
+END
+        W=$W unshare -rm sh script"#,
+    );
+    assert_eq!(
+        said,
+        "74\nold\n2\nold\n74\n1\n0\nresult\nmosexec: the changes that 2 has kept are discarded\n"
+    );
+}
+
+#[test]
+fn an_fsync_fails_if_home_cannot_write_the_file() {
+    let said = run(r#"unshare -rm sh -c "mount -t tmpfs -o size=1m none /mnt
+            $W --linger 0 dd if=/dev/zero of=/mnt/file bs=2M count=1 conv=fsync; echo \$?""#);
+    assert_eq!(said.stdout, "1\n", "{said:?}");
+}
+
+#[test]
+fn saved_changes_expire() {
+    let said = output(&format!(
+        r#"mkdir -p .cache/unsent; chmod 700 .cache; cd .cache/unsent; touch -d '15 days ago' old; touch -d '13 days ago' young
+        $W --linger 0 true; {NOTHING_LEFT}; ls"#
+    ));
+    assert_eq!(said, "young\n");
+}
