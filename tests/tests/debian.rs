@@ -1,4 +1,4 @@
-//! Debian's source packages, built whole with their tests under `mosexec -j`, on a host that lacks the compiler. The binary
+//! Debian's source packages, built whole with their tests under `mosexec -j` and `--whole`, on a host that lacks the compiler. The binary
 //! packages must be those of the native build, to the bit. `bench/real/debian.sh` has the list.
 
 use std::path::Path;
@@ -9,24 +9,32 @@ use homenode_tests::mosexec;
 /// Where `./test.sh --long` has put the sources: tests have no network.
 const STORE: &str = "/var/tmp/homenode-bench";
 
-fn is_built_alike(package: &str) {
-    let job = format!("debian-{package}");
-    let is_prepared = Path::new(STORE).join(&job).join("prepared").exists();
-    if !nix::unistd::geteuid().is_root() || !is_prepared {
-        return eprintln!("NOT RUN: it needs root, and `homenode-bench-real --prepare {job}`");
+fn are_built_alike(packages: &[&str], options: &[&str]) {
+    let jobs = Vec::from_iter(packages.iter().map(|package| format!("debian-{package}")));
+    let is_prepared = |job: &String| Path::new(STORE).join(job).join("prepared").exists();
+    if !nix::unistd::geteuid().is_root() || !jobs.iter().all(is_prepared) {
+        let jobs = jobs.join(" ");
+        return eprintln!("NOT RUN: it needs root, and `homenode-bench-real --prepare {jobs}`");
     }
     let status = Command::new(mosexec().with_file_name("homenode-bench-real"))
-        .args([&job, "--nodes=2", "--ways=alone,first", "--store", STORE])
+        .args(jobs)
+        .args(options)
+        .args(["--store", STORE])
         .status()
         .expect("a program of our own");
     assert!(status.success(), "{status}");
+}
+
+#[test]
+fn campaign_of_four_packages_as_whole_jobs() {
+    are_built_alike(&["popt", "cjson", "bzip2", "libjson-xs-perl"], &["--whole"]);
 }
 
 macro_rules! packages {
     ($($test:ident: $package:literal,)*) => {
         $(#[test]
         fn $test() {
-            is_built_alike($package);
+            are_built_alike(&[$package], &["--nodes=2", "--ways=alone,first"]);
         })*
 
         #[test]

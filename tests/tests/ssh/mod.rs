@@ -8,6 +8,7 @@ mod lists;
 mod outages;
 mod site;
 mod whole;
+mod whole_outages;
 
 use std::io::{BufRead, BufReader, Write};
 

@@ -20,6 +20,33 @@ fn one_login_serves_many_jobs_and_the_cache_the_next_container() {
 }
 
 #[test]
+fn other_users_of_the_host_read_neither_replica_nor_cache() {
+    let Some(site) = Site::of(1) else { return };
+    let job = site.spawn(
+        1,
+        r#"mkdir -m 700 private; cd private; echo secret word > given; mkdir small; mount -t tmpfs -o size=4k none small; echo > small/full
+        mosexec --whole --ssh h2 --linger 0 cp given small 2> /dev/null
+        mosexec -q --whole --ssh h2 --linger 0 sh -c 'cp given made; echo begun > ../said; exec cat'"#,
+    );
+    site.await_text("said", "begun", 1);
+    let found = |user| {
+        let places = format!(
+            "/run/user /var/tmp /proc/$(pgrep -x cat)/root{}",
+            site.path("private").display()
+        );
+        let search = format!(
+            "grep -rls 'secret word' {places} | grep -o 'unsent\\|/made\\|/cache/' | sort -u"
+        );
+        site.sh(
+            2,
+            &format!("setpriv --reuid {user} --regid {user} --clear-groups bash <<< \"{search}\""),
+        )
+    };
+    assert_eq!([1234, 1235].map(found), ["/cache/\n/made\nunsent\n", ""]);
+    assert_eq!(testbed::cluster::Said::at_end_of(job).ok(), "");
+}
+
+#[test]
 fn a_host_that_cannot_serve_is_passed_over_or_named() {
     let Some(site) = Site::of(2) else { return };
     site.sh(

@@ -23,6 +23,26 @@ fn a_member_takes_whole_jobs_only_if_its_configuration_says_so() {
     assert_eq!(said.ok(), "ok    n3 can run a job under --whole\n");
 }
 
+/// The member runs on this machine, so home's files are its files. But it has its own processes, cache and cgroup.
+#[test]
+fn a_container_gets_nothing_of_its_member() {
+    let cluster = Cluster::of(2, "[guests]\nwhole = true");
+    let said = cluster.node(1).script(
+        r#"cat > job <<'END'
+awk '$2 !~ "^/(sys|dev/(null|zero|full|random|urandom|tty)$)" { print $2, $3 } $2 ~ "^/sys" && $4 !~ /^ro/' /proc/self/mounts
+cat /proc/[0-9]*/comm | sort | grep -vx 'sh\|cat\|sort\|grep'; ls /sys/class/net; ls -A /dev | xargs; ls /proc/self/fd | xargs
+for file in /proc/1/{exe,environ,mem,fd/0,root/} /proc/$PPID/{exe,environ,fd/0}; do (: < $file) 2> /dev/null && echo $file; done
+umount -l /dev 2> /dev/null || mount -o remount,rw /sys 2> /dev/null || echo sealed
+END
+        mosexec --whole --on n2 --linger 0 bash job | grep -vx bash"#,
+    );
+    assert_eq!(
+        said.ok(),
+        "/ fuse.homenode\n/proc proc\n/dev tmpfs\n/dev/pts devpts\n/dev/shm tmpfs\nhomenode-init\nhomenode-leader\nlo\n\
+         fd full null ptmx pts random shm stderr stdin stdout tty urandom zero\n0 1 2 3\nsealed\n"
+    );
+}
+
 #[test]
 fn a_member_that_is_emptied_keeps_no_container() {
     let cluster = Cluster::of(2, "[guests]\nwhole = true");
