@@ -50,8 +50,10 @@ pub const DEPUTY: &str = "homenode-whole";
 const FIRST_LINGER: Duration = Duration::from_secs(5);
 /// How long a host may take to end an idle container. It copies what jobs have written into its cache.
 const END_WITHIN: Duration = Duration::from_secs(60);
-/// How long the peers of connections may take for their last bytes.
+/// How long the peers of connections may take for their last bytes: before an idle container ends, and afterwards.
+const LAST_BYTES_AWAITED: Duration = Duration::from_mins(15);
 const LAST_BYTES_WITHIN: Duration = Duration::from_secs(10);
+const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Most problems that wait for a job to tell them.
 const PROBLEMS_MAX: usize = 40;
 
@@ -544,9 +546,21 @@ impl Deputy {
             state.streams.retain(|_, stream| !stream.has_ended());
             drop(state);
             lock(&self.mirror).close_files();
-            let mut state = self.wait_within(linger, |state| {
-                state.last_job != last_job || state.is_ending || state.is_closing
-            });
+            let is_over =
+                |state: &State| state.last_job != last_job || state.is_ending || state.is_closing;
+            let mut state = self.wait_within(linger, is_over);
+            let since = Instant::now();
+            while state
+                .streams
+                .values()
+                .any(|stream| stream.queued_bytes() > 0)
+                && since.elapsed() < LAST_BYTES_AWAITED
+                && !is_over(&state)
+                && state.lost.is_none()
+            {
+                drop(state);
+                state = self.wait_within(LOOK_EVERY, is_over);
+            }
             state.idle_since = None;
             if state.last_job == last_job || state.is_ending || state.lost.is_some() {
                 state.is_ending = true;

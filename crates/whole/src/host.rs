@@ -13,6 +13,7 @@ mod keeper;
 mod leader;
 mod locks;
 mod network;
+mod owners;
 mod prefetch;
 mod processes;
 mod pty;
@@ -89,10 +90,11 @@ pub fn run(
     );
     let signals = closing | Signal::try_from(HOME_IS_GONE)?;
     signals.thread_block().context("block signals")?;
-    let mut container = Container::start(Ids {
+    let ids = Ids {
         uid: setup.uid,
         gid: setup.gid,
-    })?;
+    };
+    let mut container = Container::start(ids)?;
     sys::privileges::drop_all().context("drop the capabilities")?;
     limits::raise(0, limits::RLIMIT_NOFILE, limits::UNLIMITED)
         .context("raise the limit of open files")?;
@@ -108,14 +110,7 @@ pub fn run(
     };
     let home = Outbox::start(sender)?;
     let files = Arc::new(Files::new(&welcome, &setup.storage, &home)?);
-    let kernel = fuse::serve(
-        &files,
-        container.take_device()?,
-        Ids {
-            uid: setup.uid,
-            gid: setup.gid,
-        },
-    )?;
+    let kernel = fuse::serve(&files, container.take_device()?, ids)?;
     prefetch::start(&files)?;
     let shelf = Shelf::new(setup, welcome.identity);
     let keeper = Arc::new(Keeper::new(&files, shelf, container.pidfd()?));
@@ -148,11 +143,11 @@ pub fn run(
         questions,
         files: Arc::clone(&files),
     });
-    let own = Arc::clone(&services);
+    let (own, namespace) = (Arc::clone(&services), container.namespace.clone());
     calls::serve(entered.calls, entered.device, move |call| {
         match call.number() {
             libc::SYS_flock | libc::SYS_fcntl => own.locks.serve(call),
-            _ => own.network.serve(call),
+            _ => owners::serve(call, ids, &namespace).unwrap_or_else(|| own.network.serve(call)),
         }
     })?;
     upload::start(&services, log)?;

@@ -137,3 +137,16 @@ END
         "{said}"
     );
 }
+
+#[test]
+fn a_change_of_owner_is_refused_as_for_an_ordinary_user() {
+    let said = output(
+        r#"mkdir dir; touch dir/file; ln -s nowhere link; $W python3 -c 'import os
+for change in [lambda: os.chown("dir/file", 4321, -1), lambda: os.lchown("link", -1, 4321), lambda: os.fchown(os.open("dir", 0), 4321, 4321),
+        lambda: os.chown("file", 4321, 4321, dir_fd=os.open("dir", 0)), lambda: os.chown("link", 4321, 4321), lambda: os.chown("dir", -1, os.getgid())]:
+    try: change(); print(end="0 ")
+    except OSError as error: print(error.errno, end=" ")'
+        $W unshare -r chown 0:0 dir/file"#,
+    );
+    assert_eq!(said, "1 1 1 1 2 0 ");
+}

@@ -1,6 +1,6 @@
 //! Sockets between a job and home. `ssh/whole.rs` has other machines.
 
-use super::as_natively;
+use super::{as_natively, output};
 
 /// `job(CODE)` starts a job that runs this code, with the same helpers. `tell` and `hear` pass values over its standard streams.
 const HELPERS: &str = r#"import errno, os, select, signal, struct, subprocess, sys, threading, time
@@ -185,4 +185,14 @@ os._exit(0)''')
 tell(place(server)); end(); print(sum(len(everything(server.accept()[0])) for _ in range(200)))"#,
     );
     assert_eq!(said, " 0\n4000000\n");
+}
+
+#[test]
+fn a_slow_peer_gets_the_last_bytes_of_a_job_that_has_ended() {
+    let said = output(
+        r#"python3 -c 'import socket as s, time
+server = s.create_server("socket", family=s.AF_UNIX); peer = server.accept()[0]; time.sleep(23); print(len(peer.makefile("rb").read()))' &
+        await 'test -e socket'; $W --linger 0 python3 -c 'import socket as s; own = s.socket(s.AF_UNIX); own.connect("socket"); own.sendall(bytes(2_000_000))'; wait"#,
+    );
+    assert_eq!(said, "2000000\n");
 }

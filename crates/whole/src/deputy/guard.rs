@@ -15,6 +15,8 @@ pub(super) fn start(journal: &File, directories: &[PathBuf]) -> io::Result<PipeW
         return Ok(writer);
     }
     drop(writer);
+    // A logout or a shutdown sends its signal to both.
+    sys::signal_sets::block(u64::MAX);
     // Without its name it works as well, and its standard streams end with the deputy's at the latest.
     let _ = nix::sys::prctl::set_name(c"homenode-guard");
     let _ = process::discard(0..3);

@@ -1,10 +1,11 @@
-//! The few system calls of a container that concern home: those of locks and of sockets' addresses. Seccomp holds them back until home
+//! The few system calls of a container that concern home: those of locks, of owners, and of sockets' addresses. Seccomp holds them back until home
 //! has done its part, and then mostly the host's kernel makes them.
 
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Condvar, Mutex};
@@ -12,8 +13,9 @@ use std::time::{Duration, Instant};
 
 use foldhash::{HashMap, HashSet};
 use replica::NodeId;
-use rustix::fs::{AtFlags, FileType, StatxFlags};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, StatxFlags};
 use sys::proc_text;
+use sys::process::Ids;
 use sys::seccomp::watch::{self, Action, When};
 use sys::seccomp::{Listener, Notification};
 use sys::thread::lock;
@@ -36,8 +38,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// Most threads that wait for the next call.
 const IDLE_MAX: usize = 3;
 
-/// Installs the filter in this process, for all its descendants. Returns the descriptor for [`serve`].
-pub(super) fn trap() -> io::Result<OwnedFd> {
+/// Installs the filter in this process, for all its descendants, whose user has these `ids`. Returns the descriptor for [`serve`].
+pub(super) fn trap(ids: Ids) -> io::Result<OwnedFd> {
     let always = [
         libc::SYS_flock,
         libc::SYS_bind,
@@ -61,7 +63,13 @@ pub(super) fn trap() -> io::Result<OwnedFd> {
             Action::Fail(libc::EAFNOSUPPORT),
         ),
     ];
-    watch::install_native(always.into_iter().chain(locks).chain(refused))
+    watch::install_native(
+        always
+            .into_iter()
+            .chain(locks)
+            .chain(super::owners::rows(ids))
+            .chain(refused),
+    )
 }
 
 /// What becomes of a call that does not fail.
@@ -127,6 +135,48 @@ impl Call<'_> {
         {
             Err(absent) if absent.kind() == io::ErrorKind::NotFound => Err(error(libc::EBADF)),
             opened => self.identify(opened?.into()),
+        }
+    }
+
+    /// Opens a file with `O_PATH`, as its thread would from the directory with the descriptor `start`.
+    pub(super) fn open(&self, start: i32, path: &Path, follows: bool) -> io::Result<OwnedFd> {
+        let thread = self.thread();
+        let link =
+            |name: &Path| std::fs::read_link(Path::new(&format!("/proc/{thread}")).join(name));
+        // Programs shorten long paths by a descriptor.
+        let absolute = match path.strip_prefix("/proc/self/fd").map(Path::components) {
+            Ok(mut rest) => link(&PathBuf::from_iter([
+                "fd".as_ref(),
+                rest.next().ok_or(error(libc::EINVAL))?.as_os_str(),
+            ]))?
+            .join(rest),
+            Err(_) if path.is_absolute() => path.to_owned(),
+            Err(_) if start == libc::AT_FDCWD => link("cwd".as_ref())?.join(path),
+            Err(_) => link(format!("fd/{start}").as_ref())?.join(path),
+        };
+        let flags = OFlags::PATH | OFlags::CLOEXEC;
+        let root = File::from(rustix::fs::open(
+            format!("/proc/{thread}/root"),
+            flags,
+            Mode::empty(),
+        )?);
+        let flags = if follows {
+            flags
+        } else {
+            flags | OFlags::NOFOLLOW
+        };
+        loop {
+            match rustix::fs::openat2(
+                &root,
+                absolute.components().as_path(),
+                flags,
+                Mode::empty(),
+                ResolveFlags::IN_ROOT,
+            ) {
+                // A rename has happened somewhere meanwhile.
+                Err(rustix::io::Errno::AGAIN) => {}
+                opened => return Ok(opened?),
+            }
         }
     }
 

@@ -3,6 +3,7 @@
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use sys::process::{self, Ids, Side};
@@ -23,6 +24,8 @@ pub(super) struct Container {
     init: i32,
     pub(super) socket: UnixStream,
     device: Option<OwnedFd>,
+    /// Its user namespace, as the links in `/proc` name that.
+    pub(super) namespace: PathBuf,
 }
 
 /// The parts of a container that is ready.
@@ -63,6 +66,7 @@ impl Container {
             init,
             socket,
             device: None,
+            namespace: PathBuf::new(),
         };
         let outside = process::ids();
         let maps = [
@@ -73,6 +77,8 @@ impl Container {
         for (name, text) in maps {
             std::fs::write(format!("/proc/{init}/{name}"), text).map_err(refused)?;
         }
+        container.namespace =
+            std::fs::read_link(format!("/proc/{init}/ns/user")).map_err(refused)?;
         local::send(&container.socket, &ToInit::Mount, &[]).context("tell the container's init")?;
         container.device = container.hear()?.1.pop();
         Ok(container)

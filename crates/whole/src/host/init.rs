@@ -93,7 +93,7 @@ fn prepare(parent: &UnixStream, ids: Ids) -> anyhow::Result<UnixStream> {
         .into_iter()
         .try_for_each(sys::privileges::bound)
         .context("drop capabilities")?;
-    let calls = calls::trap().map_err(|error| match error.raw_os_error() {
+    let calls = calls::trap(ids).map_err(|error| match error.raw_os_error() {
         Some(libc::EBUSY) => anyhow!("another program serves the system calls of this login by seccomp, as WSL2 does with mirrored networking, and the kernel allows only one: use another host"),
         _ => anyhow!("install a seccomp filter: {error}"),
     })?;

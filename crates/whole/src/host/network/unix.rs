@@ -1,13 +1,12 @@
 //! Connections of Unix sockets with peers at home. As natively, connect(2) returns when the peer's kernel has answered.
 
-use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::fs::{FileType, Mode, OFlags, ResolveFlags};
+use rustix::fs::FileType;
 use socket2::{Domain, SockAddr, Socket, Type};
 use sys::thread::lock;
 
@@ -21,40 +20,6 @@ use crate::wire::{Question, StreamId};
 
 /// How soon a call tries again if the listener's queue is full.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
-
-/// Opens a file with `O_PATH`, as this `thread` would.
-fn open_as(thread: i32, path: &Path) -> io::Result<OwnedFd> {
-    let link = |name: &Path| fs::read_link(Path::new(&format!("/proc/{thread}")).join(name));
-    // Programs shorten long paths by a descriptor.
-    let absolute = match path.strip_prefix("/proc/self/fd").map(Path::components) {
-        Ok(mut rest) => link(&PathBuf::from_iter([
-            "fd".as_ref(),
-            rest.next().ok_or(error(libc::EINVAL))?.as_os_str(),
-        ]))?
-        .join(rest),
-        Err(_) if path.is_absolute() => path.to_owned(),
-        Err(_) => link("cwd".as_ref())?.join(path),
-    };
-    let flags = OFlags::PATH | OFlags::CLOEXEC;
-    let root = File::from(rustix::fs::open(
-        format!("/proc/{thread}/root"),
-        flags,
-        Mode::empty(),
-    )?);
-    loop {
-        match rustix::fs::openat2(
-            &root,
-            absolute.components().as_path(),
-            flags,
-            Mode::empty(),
-            ResolveFlags::IN_ROOT,
-        ) {
-            // A rename has happened somewhere meanwhile.
-            Err(rustix::io::Errno::AGAIN) => {}
-            opened => return Ok(opened?),
-        }
-    }
-}
 
 /// Whether a socket of this machine is bound to a file. A connection of another type finds that out, and is never seen by its listener.
 fn is_bound_here(file: &OwnedFd) -> io::Result<bool> {
@@ -72,7 +37,7 @@ impl Network {
         path: &Path,
     ) -> io::Result<Verdict> {
         // The kernel finds the same error.
-        let Ok(file) = open_as(call.thread(), path) else {
+        let Ok(file) = call.open(libc::AT_FDCWD, path, true) else {
             return Ok(Verdict::Proceed);
         };
         match call.identify(file)? {
