@@ -188,7 +188,9 @@ fn the_host_of_a_whole_job_is_given_up_when_it_breaks_a_rule() {
         ("../escaped", "a malformed message"),
         ("window", "it has sent more output than it may"),
     ] {
-        if let Some((.., said)) = meet_hostile_host(&WHOLE, ("BROKEN", rule)) {
+        let options = [&WHOLE[..], &["--confine"]].concat();
+        if let Some((.., said)) = meet_hostile_host(&options, ("BROKEN", rule)) {
+            assert!(said.stderr.contains("2 --confine --fetch`"), "{said:?}");
             assert!(said.status == 137 && said.stderr.contains(why), "{said:?}");
         }
     }

@@ -47,6 +47,12 @@ pub const FEATURES: &[Feature] = &[
         &[Home],
         may_trace,
     ),
+    feature(
+        "tracing of a process's own children",
+        "kernel.yama.ptrace_scope below 3, which takes a reboot",
+        &[Host],
+        || setting("kernel/yama/ptrace_scope").as_deref() != Some("3"),
+    ),
     feature("ptrace", "every Linux", &[Home, Host], has_ptrace),
     feature(
         "XSAVE of the processor",

@@ -109,7 +109,7 @@ pub fn run(options: &Options) -> anyhow::Result<i32> {
         _ => {
             let first = format!(
                 "the job has ended with its deputy here, and its latest changes of files may be missing: {}",
-                untold::how_to_fetch(&started.host)
+                started.how_to_fetch
             );
             job.die(&[vec![first], untold::incomplete(&journal::repair(&journal))].concat())
         }

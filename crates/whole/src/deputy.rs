@@ -7,6 +7,7 @@ mod history;
 mod jobs;
 mod launch;
 mod libraries;
+mod messages;
 mod network;
 mod running;
 mod tools;
@@ -22,12 +23,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use confine::grants::{Grant, Index};
-use confine::hints::Denial;
 use foldhash::HashMap;
 use nix::poll::PollFlags;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use node::api::job_setup::Right;
-use protocol::{Receiver, Traffic};
+use protocol::Traffic;
 use replica::Seq;
 use serde::{Deserialize, Serialize};
 use sys::limits;
@@ -37,12 +37,10 @@ use crate::journal::Journal;
 use crate::mirror::Mirror;
 use crate::outbox::Outbox;
 use crate::requests::Started;
-use crate::sockets::{Addresses, Endpoint};
+use crate::sockets::Addresses;
 use crate::stream::{self, Stream};
-use crate::wire::{
-    self, Ending, Flow, JobId, Process, Progress, Question, StreamId, Ticket, ToHome, ToHost,
-};
-use crate::{clock, threads};
+use crate::threads;
+use crate::wire::{self, Ending, JobId, Process, Progress, StreamId, ToHost};
 
 /// The deputy's name, and its first argument.
 pub const DEPUTY: &str = "homenode-whole";
@@ -56,12 +54,6 @@ const LAST_BYTES_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Most problems that wait for a job to tell them.
 const PROBLEMS_MAX: usize = 40;
-
-/// Most bytes that wait for the link before the host is listened to again.
-const QUEUED_BYTES_MAX: usize = 64 << 20;
-/// Most bytes that all streams together have not passed on, and the bytes of theirs after which that is checked.
-const UNWRITTEN_BYTES_MAX: usize = 1 << 30;
-const CHECK_EVERY_BYTES: usize = 16 << 20;
 
 /// What a job under `--confine` may use.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -95,6 +87,24 @@ pub(crate) enum Way {
     Cluster,
     /// The daemon with this name, which has logged in.
     Ssh(String),
+}
+
+impl Setup {
+    /// Returns the advice for the case that the host has saved changes. It must not lead the user to give that host more rights.
+    fn how_to_fetch(&self) -> String {
+        let (host, confine) = (
+            &self.host,
+            self.confined.as_ref().map_or("", |_| " --confine"),
+        );
+        let option = match self.way {
+            Way::Embedded => "--embedded",
+            Way::Cluster => "--on",
+            Way::Ssh(_) => "--ssh",
+        };
+        format!(
+            "`mosexec --whole {option} {host}{confine} --fetch` gets them, and --discard drops them"
+        )
+    }
 }
 
 impl Way {
@@ -132,7 +142,7 @@ struct State {
     /// The pid of the host's runtime.
     runtime: u32,
     applied: Seq,
-    /// See [`ToHome::Unsent`].
+    /// See [`wire::ToHome::Unsent`].
     unsent: (Vec<(Seq, OsString)>, u64),
     /// Whether the host keeps changes that did not reach home, and how often it has said so.
     has_saved: bool,
@@ -159,7 +169,7 @@ struct State {
     listings: u64,
     /// Problems that have come while no job ran.
     untold: Vec<String>,
-    /// See [`ToHome::Closing`].
+    /// See [`wire::ToHome::Closing`].
     is_closing: bool,
     is_ending: bool,
     /// Whether the host has ended the container with all changes at home.
@@ -390,151 +400,6 @@ impl Deputy {
             Vec::from_iter(state.streams.values().cloned())
         });
         streams.iter().for_each(|stream| stream.abandon());
-    }
-
-    /// Serves the control lane. Returns why it has ended.
-    fn listen(self: &Arc<Self>, mut receiver: Receiver) -> String {
-        loop {
-            while !receiver.is_ready() && files::prefetch(self) {}
-            self.host.drain_to(QUEUED_BYTES_MAX);
-            let heard = wire::receive(&mut receiver).map_err(|error| error.to_string());
-            if let Err(why) = heard.and_then(|messages| {
-                messages
-                    .into_iter()
-                    .try_for_each(|message| self.hear(message))
-            }) {
-                return why;
-            }
-        }
-    }
-
-    fn hear(self: &Arc<Self>, message: ToHome) -> Result<(), String> {
-        match message {
-            ToHome::Ready {
-                now,
-                cores,
-                pid,
-                processor,
-            } => {
-                let ahead = now.nanos_after(clock::now());
-                if ahead > clock::DIFFERENCE_MAX.as_nanos() as i128 {
-                    return Err(clock::complaint(ahead as f64 / 1e9));
-                }
-                let features = node::resources::baseline::features::<String>;
-                let exceeds_home =
-                    features(&processor).0 & !features(&sys::processor::features()).0 != 0;
-                self.change(|state| {
-                    state.runtime = pid;
-                    state.ready = Some(Started {
-                        host: self.setup.host.clone(),
-                        cores,
-                        exceeds_home,
-                        ..Started::default()
-                    })
-                });
-            }
-            ToHome::Request(request) => files::answer(self, request)?,
-            ToHome::Fetch {
-                node,
-                index,
-                is_awaited,
-            } => files::send_chunk(self, node, index, is_awaited),
-            ToHome::Used(used) => lock(&self.mirror).note_used(&used),
-            ToHome::Stream(id, flow) => self.pass_on(id, flow)?,
-            ToHome::Ask(ticket, question) => self.answer(ticket, question),
-            ToHome::Network(notice) => self.twins.hear(self, notice),
-            ToHome::Ended(id, ending) => self.change(|state| {
-                _ = state
-                    .jobs
-                    .get_mut(&id)
-                    .map(|job| job.ending.get_or_insert(ending))
-            }),
-            ToHome::Idle { jobs, after } => self.change(|state| state.idle = (jobs, after)),
-            ToHome::Closing => self.change(|state| state.is_closing = true),
-            ToHome::Drained => lock(&self.state).has_ended = true,
-            ToHome::Progress(progress) => lock(&self.state).progress = progress,
-            ToHome::Processes(processes) => self.change(|state| {
-                (state.processes, state.listings) = (processes, state.listings + 1)
-            }),
-            ToHome::Unsent(mut named, count) => {
-                named.truncate(crate::untold::NAMED_MAX);
-                lock(&self.state).unsent = (named, count);
-            }
-            ToHome::Saved { has_any, failure } => self.change(|state| {
-                let host = &self.setup.host;
-                let line = |why| {
-                    format!("{host} cannot keep the changes that are missing here: {why:.200}")
-                };
-                state.add_problems(failure.map(line).as_slice());
-                (state.has_saved, state.savings) = (has_any, state.savings + 1);
-            }),
-            ToHome::Denied(id) => {
-                let mut mirror = lock(&self.mirror);
-                let path = mirror.path(id);
-                mirror.note_denial(Denial::Write(path));
-            }
-            ToHome::Ping => self.host.send(&ToHost::Pong),
-        }
-        Ok(())
-    }
-
-    fn pass_on(&self, id: StreamId, flow: Flow) -> Result<(), String> {
-        let mut state = lock(&self.state);
-        if let Flow::Data { bytes, .. } = &flow {
-            state.unchecked_bytes += bytes.len() + stream::STEP_BYTES;
-        }
-        if state.unchecked_bytes > CHECK_EVERY_BYTES {
-            state.unchecked_bytes = 0;
-            let streams = state.streams.values();
-            if streams.map(|stream| stream.queued_bytes()).sum::<usize>() > UNWRITTEN_BYTES_MAX {
-                return Err("it has sent 1 GiB that nobody here reads".to_owned());
-            }
-        }
-        let stream = state.streams.get(&id).cloned();
-        drop(state);
-        match stream.is_some_and(|stream| !stream.receive(flow)) {
-            true => Err("it has sent more output than it may".to_owned()),
-            false => Ok(()),
-        }
-    }
-
-    /// Whether the container's sockets may reach this address, or have a twin there.
-    fn may_use(&self, address: &Endpoint) -> bool {
-        self.setup
-            .confined
-            .as_ref()
-            .is_none_or(|confined| match address {
-                Endpoint::Internet(_) => confined.net,
-                Endpoint::Abstract(_) => false,
-                // The mirror decides.
-                Endpoint::File(_) => true,
-            })
-    }
-
-    fn answer(self: &Arc<Self>, ticket: Ticket, question: Question) {
-        self.host.drain_to(files::QUEUED_BYTES_MAX);
-        let answer = match question {
-            Question::Lock(node, lock) => self
-                .with_mirror(|mirror| mirror.lock(node, lock))
-                .map(|()| None)
-                .map_err(Into::into),
-            Question::TestLock(node, wanted) => self
-                .with_mirror(|mirror| mirror.test_lock(node, wanted))
-                .map_err(Into::into),
-            // The socket serves the container alone.
-            Question::Bind(_, binding) if !self.may_use(&binding.at) => Ok(None),
-            Question::Listen(twin) if self.setup.confined.is_some() && !self.twins.has(twin) => {
-                Ok(None)
-            }
-            Question::Connect { to, .. } if !self.may_use(&to) => Err(network::deny(self, &to)),
-            Question::Bind(twin, binding) => self.twins.bind(twin, &binding).map(|()| None),
-            Question::Listen(twin) => self.twins.listen(twin).map(|()| None),
-            Question::Connect { kind, to, twin } => {
-                return network::connect(self, ticket, kind, to, twin);
-            }
-        };
-        self.host
-            .send(&ToHost::Answer(ticket, answer.map_err(network::errno)));
     }
 
     /// Returns when the container has been idle for long enough, is told to end, or is lost. No job starts afterwards.

@@ -61,6 +61,8 @@ pub(crate) struct Started {
     pub(crate) problems: Vec<String>,
     /// Whether the host keeps changes of earlier jobs.
     pub(crate) has_saved: bool,
+    /// The advice for such changes.
+    pub(crate) how_to_fetch: String,
 }
 
 /// The end of a job. Figures include the container's other jobs of that time.

@@ -17,11 +17,6 @@ pub(crate) fn incomplete(paths: &[PathBuf]) -> Vec<String> {
     named.map(line).chain(more).collect()
 }
 
-/// Returns the advice for the case that `host` has saved changes.
-pub(crate) fn how_to_fetch(host: &str) -> String {
-    format!("mosexec --whole --fetch gets them from {host}, and --discard drops them")
-}
-
 fn path() -> Option<PathBuf> {
     Some(node::cache::of_user()?.join("untold"))
 }

@@ -86,7 +86,7 @@ fn a_job_that_is_given_up_frees_its_locks_and_is_fetched() {
         finish_there(&site);
         site.sh(1, &format!("kill -{signal} $(cat said.pid)"));
         assert_eq!(status_of(job), status);
-        site.await_text("said", "mosexec --whole --fetch gets them from h2", 1);
+        site.await_text("said", "`mosexec --whole --ssh h2 --fetch` gets them", 1);
         site.sh(1, "flock -n key test ! -e made");
         site.network.mend(1);
         assert_fetched(&site);

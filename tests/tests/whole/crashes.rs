@@ -25,7 +25,7 @@ fn what_a_killed_deputy_has_not_got_is_fetched() {
     assert_eq!(
         said.stdout,
         "137\n1\ngone\nold\n\
-         mosexec: changes of an earlier job are missing here: mosexec --whole --fetch gets them from 2, and --discard drops them\n\
+         mosexec: changes of an earlier job are missing here: `mosexec --whole --embedded 2 --fetch` gets them, and --discard drops them\n\
          mosexec: half is incomplete, and dated back to 1970\n\
          mosexec: both has been changed both at home and by the job: the job's version is both.conflict-2-1\n\
          mosexec: the changes of 5 files are fetched from 2\n74\n1\nmade\nhome\njob\npart\n./half\n\

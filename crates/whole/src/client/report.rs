@@ -58,7 +58,7 @@ pub(super) fn start(options: &Options, started: &Started) {
         earlier.map(|line| format!("of an earlier job: {line}")),
     ));
     if started.has_saved && options.task == Task::Command && !options.is_quiet {
-        let advice = untold::how_to_fetch(host);
+        let advice = &started.how_to_fetch;
         say(&[format!(
             "changes of an earlier job are missing here: {advice}"
         )]);

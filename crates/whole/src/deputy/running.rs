@@ -180,7 +180,7 @@ impl<'a> Running<'a> {
         if has_unmade && !problems.is_empty() && (!is_alone || lock(&deputy.state).has_saved) {
             problems.push(format!(
                 "these changes are not lost: {}",
-                untold::how_to_fetch(host)
+                deputy.setup.how_to_fetch()
             ));
         }
         problems.extend(untold::incomplete(&incomplete));
@@ -245,10 +245,12 @@ impl<'a> Running<'a> {
                 .map(|path| format!("{} lacks what the job has written", path.display())),
         );
         lines.extend((more > 0 && !missing.is_empty()).then(|| format!("so do {more} more files")));
-        lines.extend(
-            (!state.has_ended)
-                .then(|| format!("if the host still has them, {}", untold::how_to_fetch(host))),
-        );
+        lines.extend((!state.has_ended).then(|| {
+            format!(
+                "if the host still has them, {}",
+                deputy.setup.how_to_fetch()
+            )
+        }));
         Reply::Lost(lines)
     }
 }
