@@ -136,6 +136,6 @@ pub struct Exit {
     pub status: i32,
     /// Of the processes that have been waited for.
     pub cpu: Duration,
-    /// The offset of each [`Source::Path`].
+    /// The offset of each file that is opened again by its path.
     pub offsets: Vec<Option<u64>>,
 }

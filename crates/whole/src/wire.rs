@@ -35,7 +35,7 @@ pub type Ticket = u64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum StreamId {
-    /// A job, and an index into its [streams](Spec::streams).
+    /// A job, and an index into its streams.
     Inherited(JobId, u16),
     /// The connection that this question has asked for.
     Outgoing(Ticket),

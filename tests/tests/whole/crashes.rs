@@ -63,6 +63,11 @@ fn the_files_of_a_killed_job_do_not_look_finished() {
         ),
         ("mosctl containers --end", "true"),
         ("pkill -9 homenode-init", "true"),
+        // When the runtime continues, its next look at the open files is overdue.
+        (
+            "pkill -STOP homenode-runtim; pkill -9 homenode-init; sleep 1; pkill -CONT homenode-runtim",
+            "true",
+        ),
     ] {
         let said = run(&format!(
             r#"{PAUSE}echo old > opened; pause 'echo whole > done; sync done; exec 3> half 4>> opened; echo part >&3; kill -STOP $$; sleep 1000'

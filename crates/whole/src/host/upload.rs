@@ -140,14 +140,16 @@ impl Upload {
         } else {
             HashSet::default()
         };
-        while self.send_batch(until, &open)? < until {
+        // A file that is closed because its writer is killed must not be finished.
+        let open = Some(&open).filter(|_| !needs_writers || !self.processes.are_dying());
+        while self.send_batch(until, open)? < until {
             self.tick();
         }
         Ok(())
     }
 
-    /// Returns the entry that has been reached.
-    fn send_batch(&mut self, until: Seq, open: &HashSet<u64>) -> anyhow::Result<Seq> {
+    /// Returns the entry that has been reached. Without a set of the `open` files all count as open.
+    fn send_batch(&mut self, until: Seq, open: Option<&HashSet<u64>>) -> anyhow::Result<Seq> {
         // Only a running job has requests that a full link would delay.
         let mut state = threads::wait(&self.files.upload_due, &self.files.state, |state| {
             state.window.has_room() || state.jobs == 0
@@ -155,7 +157,7 @@ impl Upload {
         let before = state.replica.sent();
         // The kernel shows the id until it has asked for the attributes.
         let batch = state.replica.take(until, BATCH_BYTES, |id, ino| {
-            open.contains(&id.0) || open.contains(&ino)
+            open.is_none_or(|open| open.contains(&id.0) || open.contains(&ino))
         });
         if batch.steps.is_empty() && batch.reached == before {
             return Ok(before);
