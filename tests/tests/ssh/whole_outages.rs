@@ -134,7 +134,7 @@ fn a_job_that_has_ended_in_an_outage_outlasts_its_host() {
 #[test]
 fn the_files_that_a_lost_host_had_not_sent_are_named() {
     let Some(mut site) = Site::of(1) else { return };
-    let writes = "sh -c 'head -c 1 /dev/urandom; echo begun; read go; for n in 1 2 3; do head -c 9000000 /dev/urandom > made$n; done'";
+    let writes = "sh -c 'head -c 1 /dev/urandom > /dev/null; echo begun; read go; for n in 1 2 3; do head -c 9000000 /dev/urandom > made$n; done'";
     let mut job = start(&site, "said", &format!("--host-timeout forever {writes}"));
     site.network.slow(2, "2mbit");
     drop(job.stdin.take());
