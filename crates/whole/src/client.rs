@@ -115,7 +115,7 @@ pub fn run(options: &Options) -> anyhow::Result<i32> {
         }
     };
     inheritance.take_offsets(&outcome.exit.offsets);
-    report::say(&outcome.problems);
+    untold::say(&outcome.problems);
     report::end(
         options,
         &started,
@@ -125,7 +125,7 @@ pub fn run(options: &Options) -> anyhow::Result<i32> {
     );
     let status = outcome.exit.status;
     if status != 0 || options.verbose > 0 {
-        report::say(&outcome.hints);
+        untold::say(&outcome.hints);
     }
     if libc::WIFSIGNALED(status) {
         job.signals.die_of(libc::WTERMSIG(status));
@@ -257,13 +257,13 @@ impl Job {
             Some(Ok((Reply::Silent(silence, wait), _))) => {
                 let since = Instant::now().checked_sub(silence);
                 self.silent_since = Some(since.unwrap_or_else(Instant::now));
-                report::say(&[report::silence(&self.host, wait)]);
+                untold::say(&[report::silence(&self.host, wait)]);
                 self.give_up_if_interrupted();
             }
             Some(Ok((Reply::Back, _))) => {
                 let silence = self.silent_since.take().map(|since| since.elapsed());
                 let silence = node::host_timeout::shown(silence.unwrap_or_default());
-                report::say(&[format!("{} is back after {silence}", self.host)]);
+                untold::say(&[format!("{} is back after {silence}", self.host)]);
             }
             last => {
                 (self.last, self.deputy) =
@@ -316,7 +316,7 @@ impl Job {
                 && [libc::SIGINT, libc::SIGQUIT, libc::SIGTERM].contains(&signal)
                 && self.waits.is_draining()
             {
-                report::say(&["the command has ended, and its changes go on arriving until `mosctl containers` shows no job".to_owned()]);
+                untold::say(&["the command has ended, and its changes go on arriving until `mosctl containers` shows no job".to_owned()]);
                 self.signals.die_of(signal);
             } else if signal != libc::SIGWINCH || self.terminal.is_none() {
                 self.tell(&ToLeader::Signal {
@@ -353,7 +353,7 @@ impl Job {
 
     /// Ends as a process does whose node is lost.
     fn die(&mut self, lines: &[String]) -> ! {
-        report::say(lines);
+        untold::say(lines);
         self.signals
             .die_of(self.unheard_interrupt().unwrap_or(libc::SIGKILL))
     }

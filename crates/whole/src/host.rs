@@ -30,7 +30,7 @@ use nix::sys::signal::{SigSet, Signal};
 use node::supervisor_process::HOME_IS_GONE;
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use protocol::{Kind, Lane, LaneError, Receiver, Sender};
-use replica::{Unmade, Update};
+use replica::Update;
 use sys::limits;
 use sys::process::Ids;
 use sys::thread::lock;
@@ -211,7 +211,8 @@ fn listen(
         for message in messages {
             match message {
                 ToHost::Update(Update::Withdrawn) => {
-                    order(Order::Save(keeper.snapshot(Unmade::Failed)));
+                    keeper.take_failed();
+                    order(Order::Save);
                     files.update(Update::Withdrawn);
                 }
                 ToHost::Update(update) => files.update(update),

@@ -2,11 +2,21 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
+
+use node::api::job::shown;
 
 /// Most files that one message names, and most bytes of messages that wait.
 pub(crate) const NAMED_MAX: usize = 20;
 const BYTES_MAX: u64 = 64 << 10;
+
+/// Prints messages. Nothing can be done if standard error does not take them.
+pub(crate) fn say(lines: &[String]) {
+    lines
+        .iter()
+        .for_each(|line| _ = writeln!(std::io::stderr(), "mosexec: {}", shown(line)));
+}
 
 /// Returns a line for each of the first files that were being written.
 pub(crate) fn incomplete(paths: &[PathBuf]) -> Vec<String> {
@@ -23,7 +33,11 @@ fn path() -> Option<PathBuf> {
 
 /// Keeps these `lines` for the next job.
 pub(crate) fn leave(lines: &[u8]) -> Option<()> {
-    let file = File::options().append(true).create(true).open(path()?);
+    let file = File::options()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(path()?);
     let has_room = |file: &File| file.metadata().is_ok_and(|meta| meta.len() < BYTES_MAX);
     file.ok().filter(has_room)?.write_all(lines).ok()
 }

@@ -110,6 +110,28 @@ END
     );
 }
 
+/// A peer that does not read keeps the runtime alive, so home withdraws the failed change while the container ends.
+#[test]
+fn what_a_full_disk_has_refused_outlasts_the_end_of_a_running_job() {
+    let said = output(
+        r#"head -c 3000000 /dev/urandom > given; mkdir small
+        cat > script <<'END'
+mount -t tmpfs -o size=1m none small
+python3 -c 'import socket as s, time; own = s.create_server("socket", family=s.AF_UNIX); time.sleep(1000)' & peer=$!
+until [ -e socket ]; do sleep 0.02; done
+$W python3 -c 'import shutil, socket as s, time
+shutil.copy("given", "small"); own = s.socket(s.AF_UNIX); own.connect("socket"); own.settimeout(1)
+try: own.sendall(bytes(50_000_000))
+except TimeoutError: open("ready", "w").close(); time.sleep(1000)' 2> said & job=$!
+until [ -e ready ]; do sleep 0.02; done
+mosctl containers --end & wait $job 2> /dev/null; kill $peer; wait 2> /dev/null; grep -c -e --fetch said
+mount -o remount,size=8m small; $W --linger 0 --fetch 2> /dev/null; cmp given small/given && echo fetched
+END
+        W=$W unshare -rm sh script"#,
+    );
+    assert_eq!(said, "1\nfetched\n");
+}
+
 #[test]
 fn an_fsync_fails_if_home_cannot_write_the_file() {
     let said = run(r#"unshare -rm sh -c "mount -t tmpfs -o size=1m none /mnt

@@ -7,25 +7,17 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use node::api::job::shown;
 use node::host_timeout;
 use node::progress::{self, Pace};
 
 use super::Options;
 use crate::job::Task;
 use crate::requests::{Outcome, Started};
-use crate::untold;
+use crate::untold::{self, say};
 use crate::wire::Progress;
 
 /// A wait is worth a remark if it has taken more than this part of the job's time.
 const REMARKED_PART: u32 = 5;
-
-/// Prints messages. Nothing can be done if standard error does not take them.
-pub(super) fn say(lines: &[String]) {
-    lines
-        .iter()
-        .for_each(|line| _ = writeln!(std::io::stderr(), "mosexec: {}", shown(line)));
-}
 
 fn standard_error() -> std::io::Result<File> {
     std::io::stderr()

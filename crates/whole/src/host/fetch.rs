@@ -1,20 +1,10 @@
 //! The jobs of `--fetch` and `--discard`. The leader's child is their command.
 
 use std::fs::File;
-use std::io::Write;
-
-use node::api::job::shown;
 
 use crate::job::{FAILED, NOT_WRITTEN};
 use crate::saved::{self, Replayed};
-use crate::untold::{self, NAMED_MAX};
-
-fn say(lines: impl IntoIterator<Item = String>) {
-    for line in lines {
-        // Nothing can be done if standard error does not take it.
-        let _ = writeln!(std::io::stderr(), "mosexec: {}", shown(&line));
-    }
-}
+use crate::untold::{self, NAMED_MAX, say};
 
 fn first_of(mut lines: Vec<String>) -> impl Iterator<Item = String> {
     let more = lines.split_off(lines.len().min(NAMED_MAX)).len();
@@ -49,9 +39,11 @@ pub(super) fn run(saved: &[File], host: &str, are_wanted: bool) -> i32 {
             },
         ),
     };
-    say(untold::incomplete(&told.incomplete));
-    say(first_of(told.conflicts).chain(first_of(told.errors)));
-    say([summary]);
+    say(&untold::incomplete(&told.incomplete));
+    say(&Vec::from_iter(
+        first_of(told.conflicts).chain(first_of(told.errors)),
+    ));
+    say(&[summary]);
     code
 }
 

@@ -19,7 +19,6 @@ use super::container::Container;
 use super::files::Files;
 use super::fuse::Kernel;
 use super::init::{FromInit, ToInit};
-use super::keeper::Snapshot;
 use super::leader::Report;
 use super::{fetch, upload};
 use crate::job::{Channel, Exit, FILES_MAX, Spec, Task};
@@ -41,7 +40,7 @@ pub(super) enum Order {
     Network(News),
     /// No process is left of the jobs up to this one.
     Empty(JobId),
-    Save(Snapshot),
+    Save,
     List,
     End,
 }
@@ -166,7 +165,7 @@ impl Jobs {
                 }
                 Order::Empty(job) if job == self.started => self.report_idle(),
                 Order::Empty(_) => {}
-                Order::Save(snapshot) => self.services.keeper.save(&snapshot),
+                Order::Save => self.services.keeper.save_failed(),
                 Order::List => {
                     let (home, processes) = (
                         Arc::clone(&self.files.home),
@@ -188,18 +187,17 @@ impl Jobs {
         self.files.await_home(|_| after);
         // After a conflict home wants a file again.
         self.files.await_home(|replica| replica.last_refresh());
-        // Credits for them keep coming.
-        let (connections, network) = (
-            self.services.network.connections.all(),
-            Arc::clone(&self.services.network),
-        );
+        let connections = self.services.network.connections.all();
+        let services = Arc::clone(&self.services);
+        // Credits for the connections keep coming, and the last jobs are concluded at home.
         let pass_on = move || {
             for order in inbox {
-                if let Order::Stream(id, flow) = order {
-                    network
-                        .connections
-                        .get(id)
-                        .map(|stream| stream.receive(flow));
+                match order {
+                    Order::Stream(id, flow) => {
+                        _ = (services.network.connections.get(id)).map(|it| it.receive(flow))
+                    }
+                    Order::Save => services.keeper.save_failed(),
+                    _ => {}
                 }
             }
         };

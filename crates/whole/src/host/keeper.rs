@@ -32,12 +32,14 @@ pub(super) struct Keeper {
     /// The files that jobs were writing when the container was killed, and the log's head then.
     killed: OnceLock<(Vec<NodeId>, Seq)>,
     dated_back: OnceLock<Vec<NodeId>>,
-    /// What has been saved in case home does not come back.
+    /// Failed changes that the replica has given up, and that are not saved yet.
+    failed: Mutex<Vec<Snapshot>>,
+    /// What has been saved in case home does not come back. It is locked while any changes are saved.
     provisional: Mutex<Option<Saved>>,
 }
 
 /// A salvage with the spools that it needs.
-pub(super) struct Snapshot(Salvage, HashMap<SpoolId, Arc<Spool>>);
+struct Snapshot(Salvage, HashMap<SpoolId, Arc<Spool>>);
 
 impl Keeper {
     pub(super) fn new(files: &Arc<Files>, shelf: Shelf, init: OwnedFd) -> Keeper {
@@ -48,6 +50,7 @@ impl Keeper {
             processes: OnceLock::new(),
             killed: OnceLock::new(),
             dated_back: OnceLock::new(),
+            failed: Mutex::default(),
             provisional: Mutex::default(),
         }
     }
@@ -128,7 +131,7 @@ impl Keeper {
         self.files.lose_home();
     }
 
-    pub(super) fn snapshot(&self, unmade: Unmade) -> Snapshot {
+    fn snapshot(&self, unmade: Unmade) -> Snapshot {
         let state = lock(&self.files.state);
         let salvage = state.replica.salvage(unmade);
         let ids = salvage.outcomes.iter().filter_map(|(_, spool)| *spool);
@@ -146,10 +149,19 @@ impl Keeper {
         (!salvage.is_empty()).then(add).transpose()
     }
 
-    /// Saves changes for a later job, and tells home.
-    pub(super) fn save(&self, snapshot: &Snapshot) {
-        let failure = self.write(snapshot).err();
-        self.tell_saved(failure.map(|error| error.to_string()));
+    /// Takes over the failed changes, which the replica is about to give up.
+    pub(super) fn take_failed(&self) {
+        let snapshot = self.snapshot(Unmade::Failed);
+        lock(&self.failed).push(snapshot);
+    }
+
+    /// Saves the changes that have been [taken over](Self::take_failed), and tells home.
+    pub(super) fn save_failed(&self) {
+        let _turn = lock(&self.provisional);
+        let failed = std::mem::take(&mut *lock(&self.failed));
+        for snapshot in failed {
+            self.tell_saved(self.write(&snapshot).err().map(|error| error.to_string()));
+        }
     }
 
     pub(super) fn tell_saved(&self, failure: Option<String>) {
@@ -161,8 +173,11 @@ impl Keeper {
 
     /// Saves all that home lacks at the container's end.
     pub(super) fn save_rest(&self) {
+        // In this order, so that one of the two has a change that is withdrawn meanwhile.
+        let rest = self.snapshot(Unmade::Unconfirmed);
+        self.save_failed();
         let mut provisional = lock(&self.provisional);
-        match self.write(&self.snapshot(Unmade::Unconfirmed)) {
+        match self.write(&rest) {
             Ok(_) => provisional.take().into_iter().for_each(Saved::remove),
             Err(error) => self.tell_saved(Some(error.to_string())),
         }

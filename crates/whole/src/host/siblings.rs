@@ -1,17 +1,19 @@
 //! The other containers of the same home on this host. After a reboot of home one of them may wait for hours, with changes that
 //! `--fetch` is to get. So that job first has each one check whether its deputy still answers.
 
-use std::io::{self, Read};
+use std::io::Read;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::sync::Arc;
 
 use protocol::contact::SHORT_WAIT;
 use protocol::transport::key_bytes::{random_bytes, to_hex};
+use socket2::{Domain, Socket, Type};
 
 use super::files::Files;
 use super::keeper::Keeper;
 use crate::requests::{abstract_names, check_peer};
+use crate::sockets::abstract_address;
 use crate::threads;
 
 /// The abstract name of this container's socket, in two parts. Its siblings have the same first one.
@@ -27,7 +29,9 @@ impl Siblings {
             family: format!("homenode-container-{}-", keeper.shelf.key),
             own: to_hex(&random_bytes()?)[..16].to_owned(),
         };
-        let listener = UnixListener::bind_addr(&siblings.address(&siblings.own)?)?;
+        let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(
+            [&*siblings.family, &siblings.own].concat(),
+        )?)?;
         let (files, keeper) = (Arc::clone(files), Arc::clone(keeper));
         threads::spawn("siblings", move || {
             let asking = listener.incoming().map_while(Result::ok);
@@ -41,14 +45,17 @@ impl Siblings {
         Ok(siblings)
     }
 
-    fn address(&self, name: &str) -> io::Result<SocketAddr> {
-        SocketAddr::from_abstract_name(format!("{}{name}", self.family))
-    }
-
     /// Returns when all that have lost their deputy have saved their changes.
     pub(super) fn check(&self) {
         let connect = |name: String| {
-            let socket = UnixStream::connect_addr(&self.address(&name).ok()?).ok()?;
+            // Another user may have such a name, and a full queue.
+            let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None).ok()?;
+            let address = abstract_address(format!("{}{name}", self.family).as_bytes()).ok()?;
+            socket
+                .connect(&address)
+                .and_then(|()| socket.set_nonblocking(false))
+                .ok()?;
+            let socket = UnixStream::from(socket);
             check_peer(&socket).ok().map(|()| socket)
         };
         let names = abstract_names(&self.family).unwrap_or_default();

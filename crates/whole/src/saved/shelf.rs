@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use tempfile::NamedTempFile;
 
-/// Saved changes are removed after this time, and the draft of a runtime that was killed after that.
+/// How long saved changes are kept, and the draft of a runtime that has been killed.
 const KEPT_FOR: Duration = Duration::from_hours(14 * 24);
 const DRAFT_KEPT_FOR: Duration = Duration::from_mins(1);
 const DRAFT: &str = "draft";
