@@ -3,6 +3,7 @@
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout};
@@ -12,7 +13,14 @@ const STACK_BYTES: usize = 512 << 10;
 
 /// Starts a thread that nobody joins.
 pub(crate) fn spawn(name: &'static str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    sys::thread::spawn(name, STACK_BYTES, work).map(drop)
+    spawn_joinable(name, work).map(drop)
+}
+
+pub(crate) fn spawn_joinable(
+    name: &'static str,
+    work: impl FnOnce() + Send + 'static,
+) -> io::Result<JoinHandle<()>> {
+    sys::thread::spawn(name, STACK_BYTES, work)
 }
 
 /// Locks `state` when it `is_ready`.

@@ -3,10 +3,16 @@
 use super::{NOTHING_LEFT, output, run};
 
 /// `pause JOB` starts a job, and returns when its command has stopped itself. `$inner` is that command, `$job` its mosexec.
+/// `delay PID NAME CALLS` has strace (`$tracer`) delay the calls of one `$thread`.
 const PAUSE: &str = r#"pause() {
     $W sh -c "touch ready; ls > /dev/null; $1" 2> said & job=$!
     await 'test -e ready && grep -q "^State:.T" /proc/$job/status'
     inner=$(pgrep -f '^sh -c touch ready'); deputy=$(mosctl containers | awk 'NR == 2 { print $2 }')
+}
+delay() {
+    thread=$(ps -Lo tid,comm -p $1 | awk -v name=$2 '$2 == name { print $1 }')
+    strace -p $thread -o /dev/null -e inject=$3 2> attached & tracer=$!
+    await 'grep -qs attached attached'
 }
 dated_back() { find "$@" -type f ! -newermt 1971-01-01; }
 "#;
@@ -17,7 +23,7 @@ fn what_a_killed_deputy_has_not_got_is_fetched() {
         r#"{PAUSE}mkdir old; echo 1 > old/kept; echo 2 > gone; echo 3 > both; seq 50000 > long; cp long expected; echo end >> expected
         pause 'mv ready moved; cp moved ready; rm moved; ls old > /dev/null; sleep 0; kill -STOP $$
             mv old new; rm gone; echo job > both; echo end >> long; echo made > new/made; exec 3> half; echo part >&3; exec sleep 1000'
-        kill -STOP $deputy; kill -CONT $inner; await 'pgrep -f "^sleep 1000" > /dev/null'; kill -9 $deputy; kill -CONT $job
+        halt $deputy; kill -CONT $inner; await 'pgrep -f "^sleep 1000" > /dev/null'; kill -9 $deputy; kill -CONT $job
         wait $job 2> /dev/null; echo $?; {NOTHING_LEFT}; grep -c -e --fetch said; echo home > both; ls -d old gone
         $W true 2>&1; $W --fetch 2>&1 | sed "s|$PWD/||g"; echo ${{PIPESTATUS[0]}}
         cat new/* both* half; cmp long expected; dated_back .; ls -d old gone 2> /dev/null; $W --fetch 2>&1"#
@@ -65,7 +71,12 @@ fn the_files_of_a_killed_job_do_not_look_finished() {
         ("pkill -9 homenode-init", "true"),
         // When the runtime continues, its next look at the open files is overdue.
         (
-            "pkill -STOP homenode-runtim; pkill -9 homenode-init; sleep 1; pkill -CONT homenode-runtim",
+            "halt $(pgrep homenode-runtim); pkill -9 homenode-init; sleep 1; pkill -CONT homenode-runtim",
+            "true",
+        ),
+        // The thread that follows the job learns of its end a second after the container has ended.
+        (
+            "delay $(pgrep homenode-runtim) job recvmsg:delay_exit=1s; pkill -9 homenode-init",
             "true",
         ),
     ] {
@@ -78,15 +89,16 @@ fn the_files_of_a_killed_job_do_not_look_finished() {
 }
 
 /// The runtime is told that a name is gone while a lookup beside it waits for home, so one of its threads waits for that lookup.
+/// The deputy reads no request meanwhile, and a second strace shows when the runtime has got the lookup.
 #[test]
 fn a_killed_runtime_leaves_no_process_that_waits_for_it() {
     let said = run(&format!(
-        r#"{PAUSE}mkdir large; (cd large; touch $(seq 9000)); pause 'test -e large/1; kill -STOP $$; test -e large/2'
-        runtime=$(pgrep -P $deputy homenode-runtim); kill -STOP $runtime; kill -CONT $inner; await 'grep -q "^State:.[DS]" /proc/$inner/status'
-        queued() {{ ss -tnp | awk "/pid=$runtime,/ {{ sum += \$2 }} END {{ print sum }}"; }}
-        before=$(queued); rm large/1; await '[ $(queued) -gt $before ]'; kill -STOP $deputy; kill -CONT $runtime
-        await 'grep -qs "^State:.D" /proc/$runtime/task/*/status'
-        kill -9 $runtime; await '! test -e /proc/$inner'; kill -CONT $deputy $job; wait $job 2> /dev/null; echo $?; {NOTHING_LEFT}"#
+        r#"{PAUSE}mkdir large unseen; (cd large; touch $(seq 9000)); pause 'test -e large/1; kill -STOP $$; test -e large/unknown'
+        delay $deputy from-host all:delay_enter=1000s; await 'grep -q "^State:.t" /proc/$thread/status'
+        runtime=$(pgrep -P $deputy homenode-runtim); strace -f -p $runtime -qq -s 9999 -e trace=read 2> unseen/requests & spy=$!
+        await '! grep -q "^TracerPid:.0" /proc/$runtime/task/*/status'; kill -CONT $inner; await 'grep -q unknown unseen/requests'; kill $spy; wait $spy
+        rm large/1; await 'grep -qs "^State:.D" /proc/$runtime/task/*/status'
+        kill -9 $runtime; await '! test -e /proc/$inner'; kill -9 $tracer; kill -CONT $job; wait $job 2> /dev/null; echo $?; {NOTHING_LEFT}"#
     ));
     assert_eq!(said.stdout, "137\n", "{said:?}");
 }

@@ -69,7 +69,7 @@ fn a_file_that_both_sides_write_is_kept_twice() {
         r#"echo old > file; $W true; deputy=$(mosctl containers | awk 'NR == 2 { print $2 }')
         $W sh -c 'cat file > /dev/null; touch ready; kill -STOP $$; echo job > file' & job=$!
         await 'test -e ready && grep -q "^State:.T" /proc/$job/status'
-        inner=$(pgrep -f '^sh -c cat file'); kill -STOP $deputy; echo at home > file; kill -CONT $inner
+        inner=$(pgrep -f '^sh -c cat file'); halt $deputy; echo at home > file; kill -CONT $inner
         await '! kill -0 $inner 2> /dev/null'; kill -CONT $deputy $job
         wait $job; echo $?; cat file file.conflict-*; $W cat file"#,
     );
@@ -87,7 +87,7 @@ fn a_file_that_both_sides_create_by_appending_has_all_lines() {
         r#"$W true; deputy=$(mosctl containers | awk 'NR == 2 { print $2 }')
         $W sh -c 'ls > /dev/null; touch ready; kill -STOP $$; echo job >> log' & job=$!
         await 'test -e ready && grep -q "^State:.T" /proc/$job/status'
-        inner=$(pgrep -f '^sh -c ls'); kill -STOP $deputy; echo at home >> log; kill -CONT $inner
+        inner=$(pgrep -f '^sh -c ls'); halt $deputy; echo at home >> log; kill -CONT $inner
         await '! kill -0 $inner 2> /dev/null'; kill -CONT $deputy $job
         wait $job; echo $?; cat log*; $W cat log"#,
     );

@@ -15,9 +15,11 @@ use std::process::{Command, Stdio};
 use homenode_tests::{CleanEnvironment, PATH, mosexec};
 use testbed::cluster::Said;
 
-/// `$W` runs a whole job on this machine. `await TEST` waits until the test succeeds.
+/// `$W` runs a whole job on this machine. `await TEST` waits until the test succeeds. `halt PID` returns when all threads of a
+/// process have stopped, which can be long after `kill`.
 const PRELUDE: &str = r#"W='mosexec --whole --embedded 2'
 await() { until eval "$1"; do sleep 0.02; done; }
+halt() { kill -STOP $1; await "! ps -Lo state= -p $1 | grep -qv T"; }
 trap 'mosctl containers --end' EXIT
 "#;
 

@@ -5,6 +5,7 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, mpsc};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -51,6 +52,8 @@ pub(super) struct Jobs {
     kernel: Kernel,
     services: Arc<Services>,
     streams: HashMap<StreamId, Arc<Stream>>,
+    /// The thread of each job that home has not been told the end of.
+    watchers: Vec<JoinHandle<()>>,
     /// The last job that home has sent, and the last that the init has got.
     received: JobId,
     started: JobId,
@@ -125,6 +128,7 @@ impl Jobs {
             kernel,
             services,
             streams: HashMap::default(),
+            watchers: Vec::new(),
             received: 0,
             started: 0,
         })
@@ -182,7 +186,8 @@ impl Jobs {
         self.services.keeper.kill();
         self.services.keeper.await_killed();
         self.container.end();
-        self.files.with(|state| state.jobs = 0);
+        // A job's end names its incomplete files, so it has to reach home before the container's end does.
+        (self.watchers.drain(..)).for_each(|watcher| _ = watcher.join());
         let after = self.services.conclude();
         self.files.await_home(|_| after);
         // After a conflict home wants a file again.
@@ -279,9 +284,12 @@ impl Jobs {
             let report = follow(&services, &socket, spec, of_job);
             conclude(&services, job, report, &streams, waits);
         };
-        threads::spawn("job", watch)
+        let watcher = threads::spawn_joinable("job", watch)
             .inspect_err(|_| self.files.with(|state| state.jobs -= 1))
-            .context("start a thread")
+            .context("start a thread")?;
+        self.watchers.retain(|watcher| !watcher.is_finished());
+        self.watchers.push(watcher);
+        Ok(())
     }
 }
 

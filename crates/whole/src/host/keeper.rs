@@ -115,10 +115,11 @@ impl Keeper {
 
     /// Dates back what a job may have been writing when its leader was killed. Returns those files.
     pub(super) fn date_back_after_kill(&self) -> Vec<NodeId> {
+        // In this order, because the container's end finishes these files when it dates them back.
+        let all = lock(&self.files.state).replica.cut_files(|_, _, _| true);
         if self.killed.get().is_some() {
             return self.await_killed().to_vec();
         }
-        let all = lock(&self.files.state).replica.cut_files(|_, _, _| true);
         self.date_back(&all);
         all
     }
