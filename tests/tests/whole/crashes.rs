@@ -79,6 +79,11 @@ fn the_files_of_a_killed_job_do_not_look_finished() {
             "delay $(pgrep homenode-runtim) job recvmsg:delay_exit=1s; pkill -9 homenode-init",
             "true",
         ),
+        // The deputy reads of the job's end a second after the lane of the log has closed.
+        (
+            "delay $deputy from-host recvfrom:delay_exit=1s:when=1; pkill -9 homenode-init",
+            "true",
+        ),
     ] {
         let said = run(&format!(
             r#"{PAUSE}echo old > opened; pause 'echo whole > done; sync done; exec 3> half 4>> opened; echo part >&3; kill -STOP $$; sleep 1000'

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::Context;
 use confine::grants::Index;
 use nix::poll::PollFlags;
-use protocol::{Receiver, Sender};
+use protocol::{LaneError, Receiver, Sender};
 use replica::{NodeId, Request};
 use sys::thread::lock;
 
@@ -24,6 +24,8 @@ pub(super) const QUEUED_BYTES_MAX: usize = 4 << 20;
 const PREFETCHED_BYTES_MAX: usize = 256 << 10;
 /// Home's changes are gathered for this long.
 const GATHER: Duration = Duration::from_millis(25);
+/// How long the control lane is read after the log's lane has closed. The ends of jobs and their last output may still be on it.
+const LAST_MESSAGES_WITHIN: Duration = Duration::from_secs(60);
 /// Most process ids that the host is told.
 const PIDS_MAX: usize = 64 << 10;
 
@@ -106,7 +108,12 @@ pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, 
     loop {
         let batches = match wire::receive::<Batch>(&mut receiver) {
             Ok(batches) => batches,
-            Err(error) => return deputy.lose(error.to_string()),
+            Err(error) => {
+                if !matches!(error, LaneError::Refused(_)) {
+                    drop(deputy.wait_within(LAST_MESSAGES_WITHIN, |_| false));
+                }
+                return deputy.lose(error.to_string());
+            }
         };
         for Batch { changes, reached } in batches {
             deputy.host.drain_to(4 * QUEUED_BYTES_MAX);
@@ -115,11 +122,12 @@ pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, 
                 (mirror.take_problems(), mirror.excess())
             });
             deputy.twins.advance(deputy, reached);
-            deputy.host.send(&ToHost::Acknowledged(reached));
             deputy.change(|state| {
                 state.applied = state.applied.max(reached);
                 state.add_problems(&problems);
             });
+            // Only now, because the container may end at once.
+            deputy.host.send(&ToHost::Acknowledged(reached));
             if let Some(why) = excess {
                 return deputy.lose(why);
             }
