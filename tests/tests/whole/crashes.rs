@@ -108,6 +108,17 @@ fn a_killed_runtime_leaves_no_process_that_waits_for_it() {
     assert_eq!(said.stdout, "137\n", "{said:?}");
 }
 
+/// Another timeout makes another container. Its fetch asks the first one's runtime, which does not answer.
+#[test]
+fn a_fetch_that_waits_for_a_stopped_runtime_ends_with_its_container() {
+    let said = run(&format!(
+        r#"$W true; first=$(pgrep homenode-runtim); halt $first; $W --host-timeout 1h --fetch 2> /dev/null & job=$!
+        await 'ps -eLo comm | grep -qx job'; pkill -9 -n homenode-init; wait $job 2> /dev/null; echo $?
+        await '[ "$(pgrep homenode-runtim)" = $first ]'; kill -CONT $first; mosctl containers --end; {NOTHING_LEFT}"#
+    ));
+    assert_eq!(said.stdout, "137\n", "{said:?}");
+}
+
 #[test]
 fn what_a_full_disk_has_refused_is_fetched_when_it_has_room() {
     let said = output(

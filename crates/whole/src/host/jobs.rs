@@ -303,7 +303,7 @@ fn follow(
     let (keeper, task) = (&services.keeper, spec.task);
     let mut saved = Vec::new();
     if task != Task::Command {
-        services.siblings.check();
+        services.siblings.check(leader);
         saved = keeper.shelf.take();
         saved.truncate(FILES_MAX);
     }

@@ -1,11 +1,12 @@
 //! The other containers of the same home on this host. After a reboot of home one of them may wait for hours, with changes that
 //! `--fetch` is to get. So that job first has each one check whether its deputy still answers.
 
-use std::io::Read;
+use std::os::fd::AsFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::sync::Arc;
 
+use nix::poll::PollFlags;
 use protocol::contact::SHORT_WAIT;
 use protocol::transport::key_bytes::{random_bytes, to_hex};
 use socket2::{Domain, Socket, Type};
@@ -45,8 +46,8 @@ impl Siblings {
         Ok(siblings)
     }
 
-    /// Returns when all that have lost their deputy have saved their changes.
-    pub(super) fn check(&self) {
+    /// Returns when all that have lost their deputy have saved their changes, or the job's `leader` has ended.
+    pub(super) fn check(&self, leader: &UnixStream) {
         let connect = |name: String| {
             // Another user may have such a name, and a full queue.
             let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None).ok()?;
@@ -60,9 +61,9 @@ impl Siblings {
         };
         let names = abstract_names(&self.family).unwrap_or_default();
         let others = names.into_iter().filter(|name| *name != self.own);
-        for mut socket in Vec::from_iter(others.filter_map(connect)) {
-            // An error is its end, too.
-            let _ = socket.read(&mut [0]);
+        for socket in Vec::from_iter(others.filter_map(connect)) {
+            let ends = [&socket, leader].map(|it| Some((it.as_fd(), PollFlags::POLLIN)));
+            while threads::poll(ends, None).iter().all(PollFlags::is_empty) {}
         }
     }
 }
