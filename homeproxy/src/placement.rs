@@ -27,6 +27,7 @@ use image::capture::peak_memory;
 use node::api::job::{HOME_NODE, Kept};
 use node::api::job_setup::Setup;
 use node::api::reason;
+use protocol::fault_injection::point;
 use reasons::Reason;
 
 use crate::accounting::cpu_time::Accounts;
@@ -56,6 +57,8 @@ pub(crate) use shuffle::Shuffle;
 const HOME: NodeId = node_id(HOME_NODE);
 /// Least time between two counts of the job's cores for the node daemon.
 const TELL_EVERY: Duration = Duration::from_millis(100);
+/// Most turns of the scheduler in a row. Whatever it does, the tracer has to come back to the job's events, such as its end.
+const TURNS_MAX: usize = 4;
 
 /// The scheduler's name for a node of the job.
 const fn node_id(number: u32) -> NodeId {
@@ -291,10 +294,14 @@ impl Placement {
             .finish(self.sampler.report(|slots, _| slots.take_lessons()));
     }
 
-    /// Carries out what follows from the events so far.
-    fn take_steps(&mut self, core: &mut Core) {
-        while let steps @ [_, ..] = &self.sampler.take_steps(self.parallelism.as_ref())[..] {
-            for step in steps {
+    /// Carries out what follows from the events so far. Returns whether more may follow at once.
+    fn take_steps(&mut self, core: &mut Core) -> bool {
+        for _ in 0..TURNS_MAX {
+            let steps = self.sampler.take_steps(self.parallelism.as_ref());
+            if steps.is_empty() && point("restless").is_ok() {
+                return false;
+            }
+            for step in &steps {
                 match step {
                     Step::Start(pid, decision) => {
                         if let Some(at) = self.place_of(*pid, decision) {
@@ -304,11 +311,12 @@ impl Placement {
                     Step::Prepare(node, executable) => {
                         self.sampler.prepare(number(*node), *executable)
                     }
-                    Step::Move(moves) if self.withdraws_for_sharing(core, moves) => {}
+                    Step::Examine(pid) => self.examine(*pid),
                     Step::Move(moves) => self.moves.prepare(moves.clone(), self.version),
                 }
             }
         }
+        true
     }
 
     /// Samples the processes for which that is due.
@@ -480,7 +488,7 @@ impl Feature for Placement {
         self.place_admitted(core);
         self.take_steps(core);
         self.sample_due(core);
-        self.take_steps(core);
+        let has_more = self.take_steps(core);
         self.continue_moves(core);
         if self.sampler.take_news() {
             self.fit_tokens();
@@ -489,6 +497,12 @@ impl Feature for Placement {
             all.answer_questions();
         }
         let tokens = self.parallelism.as_ref().and_then(Parallelism::until);
-        self.sampler.until().into_iter().chain(tokens).min()
+        let at_once = has_more.then(Instant::now);
+        self.sampler
+            .until()
+            .into_iter()
+            .chain(tokens)
+            .chain(at_once)
+            .min()
     }
 }

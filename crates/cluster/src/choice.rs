@@ -3,8 +3,6 @@
 //! `choose` goes through the rules in their order. If none applies, the process goes where it finishes soonest, by the
 //! cost model in `cost.rs`. Options and obstacles are only data here.
 
-use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::cost::{self, Estimate};
@@ -144,7 +142,8 @@ pub(crate) fn choose(request: &Request<'_>, nodes: &Nodes, now: Duration) -> Dec
     }
 }
 
-fn by_rule(request: &Request<'_>, nodes: &Nodes) -> Option<(NodeId, Why)> {
+/// Returns the node that a rule prescribes, if one applies.
+pub(crate) fn by_rule(request: &Request<'_>, nodes: &Nodes) -> Option<(NodeId, Why)> {
     let (options, here) = (&nodes.options, request.here);
     let is_home = here == nodes.home;
     let running = match request.stage {
@@ -268,23 +267,6 @@ pub(crate) fn paying<'a>(moves: impl Iterator<Item = &'a Figures>) -> usize {
         }
     }
     paying
-}
-
-/// Returns the nodes that a pool with shared memory keeps of those in its `plan`, given that `isolated` ones can have only all of it.
-/// It gets the other nodes or one isolated node, whichever has more of its slots. Among equals, staying at `home` costs least.
-pub(crate) fn keep_together(
-    plan: &[NodeId],
-    isolated: &BTreeSet<NodeId>,
-    home: NodeId,
-) -> BTreeSet<NodeId> {
-    let slots = |is_meant: &dyn Fn(&NodeId) -> bool| {
-        Vec::from_iter(plan.iter().copied().filter(|node| is_meant(node)))
-    };
-    let alone = isolated.iter().map(|one| slots(&|node| node == one));
-    let chosen = alone
-        .chain([slots(&|node| !isolated.contains(node))])
-        .min_by_key(|slots| (Reverse(slots.len()), !slots.contains(&home)));
-    chosen.into_iter().flatten().collect()
 }
 
 impl Request<'_> {

@@ -1,6 +1,6 @@
 //! The nodes as one job knows them: what they offer, and which of them have its programs.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -134,6 +134,8 @@ pub(crate) struct Nodes {
     pub(crate) terms: Terms,
     /// Shuffles equal nodes; `None`: they are taken in their order.
     pub(crate) salt: Option<u64>,
+    /// The nodes that cannot share memory with others.
+    pub(crate) isolated: BTreeSet<NodeId>,
     all: BTreeMap<NodeId, Node>,
     /// The best figures of any host's link, and the neighbours on all hosts.
     best_link: Option<Link>,
@@ -155,6 +157,7 @@ impl Nodes {
             options,
             terms: Terms::default(),
             salt: None,
+            isolated: BTreeSet::new(),
             all: BTreeMap::new(),
             best_link: None,
             guests_of_neighbours: 0.0,

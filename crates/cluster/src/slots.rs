@@ -13,6 +13,7 @@ mod rounds;
 mod starts;
 #[cfg(test)]
 mod tests;
+mod tied_pools;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
@@ -28,7 +29,7 @@ use crate::tuning::{SERVES_SECONDS, STARTED_SECONDS, SUCCESSOR_WITHIN};
 pub use budget::{Budget, Group};
 use kinds::{Expected, Kinds};
 pub use occupancy::Occupancy;
-use process::{Process, State};
+use process::{Pool, Process, State};
 pub use rounds::{Move, Outcome};
 
 /// Identifies a process.
@@ -46,6 +47,8 @@ pub enum Step {
     Start(Pid, Decision),
     /// Start the job's runtime on a node, and send it the files of an executable. Then call [`Slots::prepared`] or [`Slots::failed`].
     Prepare(NodeId, Executable),
+    /// Find out whether the pool of a process that is to leave home shares memory. Then call [`Slots::examined`].
+    Examine(Pid),
     /// Move running processes, all at once: they may share memory. Call [`Slots::end_move`] for each.
     Move(Vec<Move>),
 }
@@ -62,6 +65,8 @@ pub struct Slots {
     /// Processes that are not to wait for the next round, and when that is.
     urgent: BTreeSet<Pid>,
     next_round: Duration,
+    /// The pools that have been examined since the last offer, and since a host was last prepared.
+    examined: BTreeSet<Pool>,
     /// Until when new programs are expected to take the free slots, and whether a program has just freed one.
     placing_until: Duration,
     has_freed_slot: bool,
@@ -90,6 +95,7 @@ impl Slots {
             probes: BTreeSet::new(),
             urgent: BTreeSet::new(),
             next_round: Duration::ZERO,
+            examined: BTreeSet::new(),
             placing_until: Duration::ZERO,
             has_freed_slot: false,
             has_forked_since_offer: false,
@@ -119,6 +125,7 @@ impl Slots {
             false => 0.0,
         };
         (self.nodes.terms, self.nodes.served) = (terms, served);
+        self.examined.clear();
         self.next_round = Duration::ZERO;
     }
 
@@ -135,6 +142,7 @@ impl Slots {
     /// [`Step::Prepare`] is done.
     pub fn prepared(&mut self, node: NodeId, executable: Executable) {
         self.nodes.end_files(node, executable);
+        self.examined.clear();
         self.next_round = Duration::ZERO;
     }
 

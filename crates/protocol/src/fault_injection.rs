@@ -37,6 +37,9 @@ pub const POINTS: &[&str] = &[
     // Creation of a body at the host: the process continues at home.
     "rebuild",
     //
+    // The scheduler of a job never comes to rest: the job runs on, and can be ended.
+    "restless",
+    //
     // The kernel of a host lacks something: the node takes no guests.
     "kernel",
     //

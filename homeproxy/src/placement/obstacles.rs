@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 
 use cluster::explanation::Why;
-use cluster::slots::Move;
 use image::process_state::shared_memory::sharers;
 use image::{ImageError, capture};
 use reasons::Reason;
 
-use super::{HOME, Placement, node_id, number};
+use super::{HOME, Placement, node_id};
 use crate::accounting::idle_time::Cause;
 use crate::accounting::obstacles::Obstacle;
 use crate::tracer::Core;
@@ -55,35 +54,22 @@ impl Placement {
         self.sampler.note_stay(pid, cause);
     }
 
-    /// Returns whether the `moves` of a pool at home are withdrawn, because some of their nodes could not share its memory.
-    pub(super) fn withdraws_for_sharing(&mut self, core: &Core, moves: &[Move]) -> bool {
-        let Some(first) = moves
-            .first()
-            .filter(|it| it.claim.is_some() && core.deputy(it.pid).is_none())
-        else {
-            return false;
-        };
-        let mut pool = self.pool_of(first.pid);
-        pool.retain(|pid| *pid != first.pid);
-        if sharers(first.pid, &pool, |_| false).is_empty() {
-            return false;
+    /// Tells the slots which nodes could have only all of the pool of process `worker`.
+    pub(super) fn examine(&mut self, worker: i32) {
+        let mut pool = self.pool_of(worker);
+        pool.retain(|pid| *pid != worker);
+        let mut isolated = BTreeSet::new();
+        if !sharers(worker, &pool, |_| false).is_empty() {
+            let hosts = self.hosts.others_ready().into_iter();
+            let hosts = hosts.map(|host| (node_id(host.node), host.check_shares_pages()));
+            for (node, checked) in hosts.chain([(HOME, self.launcher.near_host().map(drop))]) {
+                if let Some(obstacle) = checked.err().and_then(Obstacle::of_pool) {
+                    self.obstacles.add(obstacle);
+                    isolated.insert(node);
+                }
+            }
         }
-        let mut isolated =
-            BTreeSet::from_iter(moves.iter().map(|it| it.decision.node).chain([HOME]));
-        isolated.retain(|node| {
-            let checked = match *node {
-                HOME => self.launcher.near_host().map(drop),
-                _ => (self.hosts.ready(number(*node)))
-                    .map_or(Ok(()), |host| host.check_shares_pages()),
-            };
-            let obstacle = checked.err().and_then(Obstacle::of_pool);
-            obstacle
-                .map(|obstacle| self.obstacles.add(obstacle))
-                .is_some()
-        });
-        !isolated.is_empty()
-            && self
-                .sampler
-                .report(|slots, now| slots.keep_together(moves, &isolated, now))
+        self.sampler
+            .report(|slots, _| slots.examined(worker, isolated));
     }
 }

@@ -247,6 +247,10 @@ impl World {
                     let ready = self.serve(home, distance::RUNTIME);
                     self.push(ready, Event::Prepared(job, node, executable));
                 }
+                Step::Examine(pid) => {
+                    self.scheduler(job).slots.examined(pid, Default::default());
+                    self.take_steps(job);
+                }
                 Step::Move(moves) => self.claim(job, &moves),
             }
         }

@@ -64,9 +64,10 @@ pub(super) struct Process {
     pub(super) is_displaced: bool,
     /// What keeps it where it is.
     pub(super) obstacle: Option<Why>,
-    /// Nodes that lack what it needs, and nodes that its pool cannot use.
+    /// Nodes that lack what it needs.
     pub(super) unfit: Vec<NodeId>,
-    pub(super) shunned: Vec<NodeId>,
+    /// Whether it shares memory with a [tied pool](super::tied_pools).
+    pub(super) is_tied: bool,
 
     /// What it has used by its last sample. The traffic is that on its present node.
     pub(super) usage: Usage,
@@ -128,6 +129,7 @@ impl Process {
             },
             node: self.place(),
             is_displaced: self.is_displaced,
+            is_tied: self.is_tied,
             backoff: if self.is_displaced {
                 self.backoff
             } else {

@@ -40,13 +40,26 @@ pub enum Outcome {
     Withdrawn,
 }
 
-/// Workers that are planned together: those of one pool on one node that have their slots, or those that have none.
-type Crew = (Pool, NodeId, bool);
+/// Workers that are planned together: those of one pool on one node that have their slots, or those that have none. Those of
+/// a [tied pool](super::tied_pools) are one crew.
+pub(super) type Crew = (Pool, NodeId, bool);
+/// A decision for each worker of a crew.
+pub(super) type Plan = Vec<(Pid, Decision)>;
 
 impl Process {
     fn crew(&self) -> Option<Crew> {
         let is_free = self.flight.is_none() && !matches!(self.state, State::Waiting | State::Probe);
-        is_free.then_some((self.pool(), self.node, self.state == State::Placed))
+        is_free.then_some((
+            self.pool(),
+            self.node,
+            self.state == State::Placed && !self.is_tied,
+        ))
+    }
+
+    /// Returns the process that shows what this one will do: a worker that has not begun does as the `first` one does.
+    pub(super) fn model<'a>(&'a self, first: Option<&'a Process>) -> &'a Process {
+        let has_not_begun = !self.drives() && !self.usage.may_compute();
+        first.filter(|_| has_not_begun).unwrap_or(self)
     }
 }
 
@@ -73,6 +86,7 @@ impl Slots {
         }
         let mut taken = None;
         for (crew, members) in crews {
+            let crew = self.with_slots(crew, &members);
             let plan = self.plan(
                 crew,
                 &members,
@@ -104,12 +118,8 @@ impl Slots {
             .processes
             .iter()
             .filter(|(_, it)| it.crew() == Some(crew));
-        let plan = self.plan(
-            crew,
-            &Vec::from_iter(members.map(|(pid, _)| *pid)),
-            &self.held(),
-            now,
-        );
+        let members = Vec::from_iter(members.map(|(pid, _)| *pid));
+        let plan = self.plan(self.with_slots(crew, &members), &members, &self.held(), now);
         plan.into_iter()
             .find_map(|(of, decision)| (of == pid).then_some(decision))
     }
@@ -140,7 +150,7 @@ impl Slots {
         Some(choice::choose(&request, &self.nodes, now).node)
     }
 
-    fn outlook(&self, process: &Process) -> Usage {
+    pub(super) fn outlook(&self, process: &Process) -> Usage {
         process.outlook(
             self.kinds.typical(process.program),
             self.nodes.route(process.node),
@@ -148,7 +158,7 @@ impl Slots {
     }
 
     /// Judges a process that is expected to use this.
-    fn nature(&self, process: &Process, outlook: &Usage) -> Nature {
+    pub(super) fn nature(&self, process: &Process, outlook: &Usage) -> Nature {
         let is_helper = || {
             matches!(
                 self.expect(process.program),
@@ -168,26 +178,64 @@ impl Slots {
         }
     }
 
-    /// Chooses a node for each of the `members` of a crew. Each counts on its next node before the next one is considered.
-    fn plan(
+    /// The crew of a tied pool has its slots if each of its `members` that computes has one.
+    fn with_slots(&self, (pool, node, has_slot): Crew, members: &[Pid]) -> Crew {
+        let mut processes = members.iter().map(|pid| &self.processes[pid]);
+        let is_served =
+            |it: &Process| it.is_tied && (it.state == State::Placed || !it.holds_slot());
+        let has_any = processes.clone().any(|it| it.state == State::Placed);
+        (pool, node, has_slot || has_any && processes.all(is_served))
+    }
+
+    /// Returns the member of a crew without slots that has computed most.
+    pub(super) fn first_to_compute(
+        &self,
+        (.., has_slot): Crew,
+        members: &[Pid],
+    ) -> Option<&Process> {
+        let processes = members.iter().map(|pid| &self.processes[pid]);
+        // A tied crew may have workers that have done their part, and sleep.
+        let computing =
+            processes.filter(|it| !has_slot && it.computes() && (it.is_awake() || !it.is_tied));
+        computing.max_by(|a, b| a.work.total_cmp(&b.work))
+    }
+
+    pub(super) fn running(&self, process: &Process, has_slot: bool, now: Duration) -> Running {
+        Running {
+            obstacle: process.obstacle,
+            has_slot,
+            has_just_come: process.came.is_some_and(|came| now < came + PAUSE_MIN),
+            backs_off: now < process.backoff.until,
+            is_displaced: process.is_displaced
+                && (process.moves > 0 || process.work >= WORKS_SECONDS),
+            is_job_placing: now < self.placing_until,
+            is_measured: process.node != self.nodes.home || process.last_stay.is_some(),
+            growth: process.growth(),
+        }
+    }
+
+    fn plan(&self, crew: Crew, members: &[Pid], taken: &Counts, now: Duration) -> Plan {
+        // A return to the job's node takes all sharers along.
+        let is_tied = |pid: &Pid| self.processes[pid].is_tied && !self.processes[pid].is_displaced;
+        match members.iter().all(is_tied) {
+            true => self.plan_tied(crew, members, taken, now),
+            false => self.plan_apart(crew, members, &[], taken, now),
+        }
+    }
+
+    /// Chooses a node for each of the `members` of a crew, but none of the `barred` ones. Each counts on its next node before the next
+    /// one is considered.
+    pub(super) fn plan_apart(
         &self,
         crew: Crew,
         members: &[Pid],
+        barred: &[NodeId],
         taken: &Counts,
         now: Duration,
-    ) -> Vec<(Pid, Decision)> {
+    ) -> Plan {
         let (pool, here, has_slot) = crew;
         let processes = || members.iter().map(|pid| (*pid, &self.processes[pid]));
-        // Workers that have not begun will do as the first one does.
-        let computing = processes()
-            .map(|(_, it)| it)
-            .filter(|it| !has_slot && it.computes());
-        let first = computing.max_by(|a, b| a.work.total_cmp(&b.work));
-        let model = |it| {
-            first
-                .filter(|_| !Process::drives(it) && !it.usage.may_compute())
-                .unwrap_or(it)
-        };
+        let first = self.first_to_compute(crew, members);
         // A worker with a slot does not count those that sleep: they may be waiting for it.
         let counts = |it: &Process| match it.state {
             State::Placed => !has_slot || it.holds_slot(),
@@ -198,32 +246,20 @@ impl Slots {
         };
         let mut workers = self.count(|it| it.pool() == pool && counts(it));
         let (mut taken, mut nodes) = (taken.clone(), Cow::Borrowed(&self.nodes));
-        let is_job_placing = now < self.placing_until;
         let mut plan = Vec::new();
         for (pid, process) in processes() {
-            let (usage, threads) = (self.outlook(model(process)), process.threads());
+            let (usage, threads) = (self.outlook(process.model(first)), process.threads());
             let (slots, count) = (self.cores(pid), f64::from(counts(process)));
             taken.add(here, -slots);
             workers.add(here, -count);
-            let running = Running {
-                obstacle: process.obstacle,
-                has_slot,
-                has_just_come: process.came.is_some_and(|came| now < came + PAUSE_MIN),
-                backs_off: now < process.backoff.until,
-                is_displaced: process.is_displaced
-                    && (process.moves > 0 || process.work >= WORKS_SECONDS),
-                is_job_placing,
-                is_measured: here != nodes.home || process.last_stay.is_some(),
-                growth: process.growth(),
-            };
             let request = Request {
-                stage: Stage::Running(running),
-                nature: self.nature(model(process), &usage),
+                stage: Stage::Running(self.running(process, has_slot, now)),
+                nature: self.nature(process.model(first), &usage),
                 executable: Some(process.program.executable()),
                 usage,
                 threads,
                 here,
-                barred: &[&process.unfit[..], &process.shunned].concat(),
+                barred: &[&process.unfit[..], barred].concat(),
                 taken: &taken,
                 pool: &workers,
             };
@@ -242,35 +278,35 @@ impl Slots {
             }
             plan.push((pid, decision));
         }
+        let moves = plan.len();
+        self.keep_paying(&mut plan, here, moves);
+        plan
+    }
+
+    /// Takes back the moves of a `plan` that do not pay. It has so many `moves`: 1 if its workers move as one process.
+    pub(super) fn keep_paying(&self, plan: &mut Plan, here: NodeId, moves: usize) {
         let is_optional = |it: &Decision| it.node != here && it.why != Why::JobNode;
-        let has_shown = processes().map(|(_, it)| it.work).sum::<f64>() >= STARTED_SECONDS
-            || processes().any(|(_, it)| self.proved(it).is_some());
+        let processes = || plan.iter().map(|(pid, _)| &self.processes[pid]);
+        let has_shown = processes().map(|it| it.work).sum::<f64>() >= STARTED_SECONDS
+            || processes().any(|it| self.proved(it).is_some());
         // A guest that only waits for home uses no CPU time.
         let has_shown = has_shown || plan.iter().any(|(_, it)| it.why == Why::Forwarding);
-        let optional = plan.iter().filter(|(_, it)| is_optional(it));
+        let optional = plan.iter().filter(|(_, it)| is_optional(it)).take(moves);
         let going = match has_shown {
             true => choice::paying(optional.map(|(_, it)| &it.figures)),
             false => 0,
         };
-        for (_, decision) in plan
-            .iter_mut()
-            .filter(|(_, it)| is_optional(it))
-            .skip(going)
-        {
-            (decision.node, decision.why) = (here, Why::Short);
+        if going < moves {
+            let optional = plan.iter_mut().filter(|(_, it)| is_optional(it));
+            for (_, decision) in optional.skip(going) {
+                (decision.node, decision.why) = (here, Why::Short);
+            }
         }
-        plan
     }
 
     /// Begins the moves of a `plan` whose hosts are ready, and gives slots to the workers that stay. Returns whether that has changed anything.
-    fn carry_out(
-        &mut self,
-        crew: Crew,
-        plan: Vec<(Pid, Decision)>,
-        now: Duration,
-        steps: &mut Vec<Step>,
-    ) -> bool {
-        let ((_, program), here, has_slot) = crew;
+    fn carry_out(&mut self, crew: Crew, plan: Plan, now: Duration, steps: &mut Vec<Step>) -> bool {
+        let (pool @ (_, program), here, has_slot) = crew;
         let executable = program.executable();
         let (mut going, staying): (Vec<_>, Vec<_>) =
             plan.into_iter().partition(|(_, it)| it.node != here);
@@ -285,6 +321,13 @@ impl Slots {
             return false;
         }
         going.retain(|(_, it)| !unready.contains(&it.node));
+        if let Some((pid, _)) = going.iter().find(|(_, it)| it.why != Why::JobNode)
+            && here == self.nodes.home
+            && self.examined.insert(pool)
+        {
+            steps.push(Step::Examine(*pid));
+            return false;
+        }
 
         let is_spared = here == self.nodes.home && self.nodes.options.spares_home;
         let is_final = |why| {
@@ -386,39 +429,5 @@ impl Slots {
         self.nodes
             .reserve(process.node, -take(&mut process.reserved));
         (process.node, process.state) = (flight.from, flight.former_state);
-    }
-
-    /// The workers of `moves` share memory, which `isolated` nodes cannot share with others. If the pool would have a part on such
-    /// a node, it shuns the nodes that it can best do without from now on. Returns whether the moves are withdrawn for that.
-    pub fn keep_together(
-        &mut self,
-        moves: &[Move],
-        isolated: &BTreeSet<NodeId>,
-        now: Duration,
-    ) -> bool {
-        let workers = Vec::from_iter(
-            moves
-                .first()
-                .into_iter()
-                .flat_map(|first| self.workers(first.pid)),
-        );
-        let plan = Vec::from_iter(workers.iter().map(|pid| self.processes[pid].node));
-        let kept = choice::keep_together(&plan, isolated, self.nodes.home);
-        if plan.iter().all(|node| kept.contains(node)) {
-            return false;
-        }
-        let is_alone = kept.iter().any(|node| isolated.contains(node));
-        let is_shunned =
-            |node: &NodeId| !kept.contains(node) && (is_alone || isolated.contains(node));
-        let shunned = Vec::from_iter(self.nodes.ids().filter(is_shunned));
-        for pid in workers {
-            self.end_move(pid, Outcome::Withdrawn, now);
-            if let Some(process) = self.processes.get_mut(&pid) {
-                process.shunned.extend(&shunned);
-                process.state = State::Unplaced;
-            }
-            self.urgent.insert(pid);
-        }
-        true
     }
 }

@@ -47,6 +47,7 @@ impl From<Step> for Done {
                 },
             ),
             Step::Prepare(node, _) => Done::Prepare(node),
+            Step::Examine(_) => unreachable!("it has been answered"),
             Step::Move(moves) => Done::Move(Vec::from_iter(
                 moves.iter().map(|it| (it.pid, it.decision.node)),
             )),
@@ -93,7 +94,18 @@ impl Job {
 
     /// Takes the steps of one moment.
     fn steps_at(&mut self, now: Duration) -> Vec<Done> {
-        let steps = self.0.steps(|_| false, now);
+        self.steps_beside(&[], now)
+    }
+
+    /// The same if pools share memory, and these nodes are `isolated`.
+    fn steps_beside(&mut self, isolated: &[NodeId], now: Duration) -> Vec<Done> {
+        let mut steps = self.0.steps(|_| false, now);
+        while let Some(at) = steps.iter().position(|it| matches!(it, Step::Examine(_))) {
+            if let Step::Examine(pid) = steps.remove(at) {
+                self.0.examined(pid, isolated.iter().copied().collect());
+                steps.extend(self.0.steps(|_| false, now));
+            }
+        }
         for step in &steps {
             if let Step::Prepare(node, executable) = step {
                 self.0.prepared(*node, *executable);

@@ -143,7 +143,7 @@ impl Build {
                 match step {
                     Step::Prepare(node, executable) => self.slots.prepared(node, executable),
                     Step::Start(pid, decision) => _ = self.running.insert(pid, (decision.node, 0)),
-                    Step::Move(_) => unreachable!("the terms forbid it"),
+                    Step::Examine(_) | Step::Move(_) => unreachable!("the terms forbid it"),
                 }
             }
         }

@@ -185,26 +185,65 @@ fn one_slow_host_does_not_keep_a_pool_from_the_others() {
     );
 }
 
-#[test]
-fn a_pool_that_shares_memory_avoids_an_isolated_host_or_has_it_alone() {
-    let spread = |cores| {
-        let mut offers = offers(3, Link::LOOPBACK);
-        offers[2].load.cores = cores;
-        let mut job = Job::new(&offers, false);
-        (2..6).for_each(|pid| job.0.forked(pid, DRIVER));
-        for second in 1..9 {
-            let now = second * SECOND;
-            for step in job.compute(2, second.into()).0.steps(|_| false, now) {
-                match step {
-                    Step::Prepare(node, executable) => job.0.prepared(node, executable),
-                    Step::Move(moves) => _ = job.0.keep_together(&moves, &[NodeId(2)].into(), now),
-                    Step::Start(..) => unreachable!(),
-                }
-            }
+/// Lets the `workers` of a pool with shared memory compute for some seconds, on nodes with so many `cores`. Returns where they are then.
+fn tied_pool(
+    job: &mut Job,
+    workers: std::ops::Range<Pid>,
+    isolated: &[NodeId],
+    from: u32,
+) -> [u32; 3] {
+    workers.clone().for_each(|pid| job.0.forked(pid, DRIVER));
+    for tenth in 1..90 {
+        let now = from * SECOND + tenth * SECOND / 10;
+        for pid in Vec::from_iter(job.0.workers(workers.start)) {
+            let more = if workers.contains(&pid) { 0.05 } else { 0.0 };
+            let usage = computed(job.0.usage(pid).unwrap().cpu + more);
+            job.0.sampled(pid, usage, || more > 0.0, now);
         }
-        job.spread()
+        // A scheduler that does not come to rest would hold up the tracer.
+        let steps = Vec::from_iter((0..3).map(|_| job.steps_beside(isolated, now)));
+        assert_eq!(steps[2], []);
+        for done in steps.into_iter().flatten() {
+            let Done::Move(moves) = done else { continue };
+            (moves.iter()).for_each(|(pid, _)| job.0.end_move(*pid, Outcome::Arrived, now));
+        }
+    }
+    let on = |node| {
+        workers
+            .clone()
+            .filter(|pid| job.0.node(*pid) == Some(NodeId(node)))
+            .count()
     };
-    assert_eq!([spread(1), spread(8)], [[2, 2, 0], [0, 0, 4]]);
+    [0, 1, 2].map(|node| on(node) as u32)
+}
+
+fn with_cores(cores: [u16; 3]) -> Job {
+    let mut offers = offers(3, Link::LOOPBACK);
+    (offers.iter_mut().zip(cores)).for_each(|(offer, cores)| offer.load.cores = cores);
+    offers.retain(|offer| offer.load.cores > 0);
+    Job::new(&offers, false)
+}
+
+#[test]
+fn a_pool_that_shares_memory_avoids_an_isolated_node_or_has_it_alone() {
+    for (cores, workers, isolated, expected) in [
+        ([1, 1, 1], 4, NodeId(2), [2, 2, 0]),
+        ([1, 1, 8], 4, NodeId(2), [0, 0, 4]),
+        ([1, 4, 0], 2, HOME, [0, 2, 0]),
+        ([1, 1, 1], 4, HOME, [0, 2, 2]),
+        ([4, 1, 1], 6, HOME, [6, 0, 0]),
+        ([1, 1, 0], 4, HOME, [4, 0, 0]),
+    ] {
+        let spread = tied_pool(&mut with_cores(cores), 2..2 + workers, &[isolated], 1);
+        assert_eq!(spread, expected, "{cores:?}");
+    }
+}
+
+#[test]
+fn a_worker_that_sleeps_does_not_keep_its_pool_on_an_isolated_home() {
+    let mut job = with_cores([1, 4, 0]);
+    assert_eq!(tied_pool(&mut job, 2..3, &[HOME], 1), [1, 0, 0]);
+    assert_eq!(tied_pool(&mut job, 3..7, &[HOME], 20), [0, 4, 0]);
 }
 
 #[test]
