@@ -86,7 +86,12 @@ impl Tracer {
             return Ok(true);
         }
 
-        watched.stops_left -= 1;
+        // The search for a file does not count: the loader makes dozens of calls for each directory of its path.
+        let has_missed = [libc::ENOENT, libc::ENOTDIR, libc::EACCES].map(|errno| -i64::from(errno));
+        watched.stops_left = match has_missed.contains(&(regs.rax as i64)) {
+            true => watched.stops_left.saturating_add(1),
+            false => watched.stops_left - 1,
+        };
         let mut is_last = watched.stops_left == 0;
         let mut is_failing = false;
         if let Some(Failing { result, arguments }) = tracee.failing.take() {
