@@ -199,9 +199,12 @@ impl Link<'_> {
                 let direct = home.filter(|address| {
                     !address.is_unspecified() && UdpSocket::bind((*address, 0)).is_ok()
                 });
+                // A server behind a reverse tunnel sees its clients on its own loopback.
+                let may_be_relayed =
+                    direct.is_none_or(|address| address.to_canonical().is_loopback());
                 self.tunnel
                     .nudges
-                    .store(direct.is_none(), std::sync::atomic::Ordering::Relaxed);
+                    .store(may_be_relayed, std::sync::atomic::Ordering::Relaxed);
                 self.route.set(Route {
                     direct,
                     ..Route::default()
