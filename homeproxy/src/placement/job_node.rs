@@ -132,12 +132,15 @@ impl JobNode {
 
     /// Becomes the node of `host`. Returns `false` if that is lost by now, too.
     pub(super) fn replace_by(&mut self, host: &Host) -> bool {
-        self.number = host.node;
+        let is_same = std::mem::replace(&mut self.number, host.node) == host.node;
         if host.is_lost() {
             self.lose(host);
             return false;
         }
-        let text = || format!("node {} takes the place of the lost one", host.name);
+        let text = || match is_same {
+            true => format!("node {} is the job's node again", host.name),
+            false => format!("node {} is the job's node from now on", host.name),
+        };
         self.narrator.say(text);
         true
     }
