@@ -68,8 +68,8 @@ pub(crate) struct Host {
     pub(crate) given_up: OnceLock<String>,
     /// Whether it has not been heard for some seconds.
     pub(crate) is_silent: AtomicBool,
-    /// Its guests that SIGINT would not end, by its last report.
-    pub(crate) outlive_interrupts: Mutex<Vec<i32>>,
+    /// Its guests that handle a key of the terminal, each with that signal, by its last report.
+    pub(crate) key_handlers: Mutex<Vec<(i32, i32)>>,
     /// The lane on which home asks about bodies.
     pub(crate) inspector: Arc<Inspector>,
     /// CPU time and memory of its bodies.
@@ -170,7 +170,7 @@ impl Host {
             limit: Mutex::default(),
             given_up: OnceLock::new(),
             is_silent: false.into(),
-            outlive_interrupts: Mutex::default(),
+            key_handlers: Mutex::default(),
             inspector: Arc::default(),
             bodies: Arc::default(),
             objects: ObjectMessages::default(),

@@ -237,8 +237,8 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
                 },
             ),
             Ok(ToHome::Ready { .. }) => {}
-            Ok(ToHome::OutliveInterrupts { pids }) => {
-                *sys::thread::lock(&host.outlive_interrupts) = pids
+            Ok(ToHome::KeyHandlers { handlers }) => {
+                *sys::thread::lock(&host.key_handlers) = handlers
             }
             Ok(ToHome::Object { object, news }) => job.mapped.shared.hear(host, object, &news),
             Ok(ToHome::Running { body }) => {

@@ -1,15 +1,16 @@
-//! Ctrl-C and SIGTERM while a host is silent. No signal reaches its guests then, so home ends their deputies itself.
+//! The terminal's keys and SIGTERM while a host is silent. No signal reaches its guests then, so home acts on their deputies itself.
 //!
-//! | since the host was last heard | what ends |
+//! | since the host was last heard | effect |
 //! |---|---|
-//! | SIGINT or SIGTERM from outside the job | each guest that has got one of the two, unless that is a SIGINT which it handles |
-//! | a second SIGINT, or SIGTERM to the command | all guests of that host |
+//! | SIGINT, SIGQUIT or SIGTERM from outside the job | each guest ends that has got one of them, unless that is a key which it handles |
+//! | a second such key, or SIGTERM to the command | all guests of that host end |
+//! | SIGTSTP | the guest stops: at the second one if it handles that signal |
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use libc::{SIGINT, SIGTERM};
+use libc::{SIGCONT, SIGINT, SIGQUIT, SIGTERM, SIGTSTP};
 use protocol::contact::Stake;
 use protocol::messages::control::ToHost;
 use sys::proc_text::{set_field, status};
@@ -22,14 +23,15 @@ use crate::tracer::{Core, Event, Feature, Gone};
 
 /// Most signals that are remembered, the latest. One Ctrl-C makes two for each guest.
 const REMEMBERED_MAX: usize = 64 << 10;
+const ENDING: [i32; 3] = [SIGINT, SIGQUIT, SIGTERM];
 
 pub(crate) struct Interrupts {
     narrator: Arc<Narrator>,
     signals: VecDeque<Signal>,
     /// Guests that have been told to end.
     ending: HashSet<i32>,
-    /// When the user was last told to press Ctrl-C again.
-    advised: Option<Instant>,
+    /// When the user was last told to press the key of a signal again.
+    advised: HashMap<i32, Instant>,
 }
 
 #[derive(Clone, Copy)]
@@ -51,7 +53,7 @@ impl Interrupts {
             narrator: Arc::clone(narrator),
             signals: VecDeque::new(),
             ending: HashSet::new(),
-            advised: None,
+            advised: HashMap::new(),
         }
     }
 
@@ -63,12 +65,49 @@ impl Interrupts {
         unheard: Duration,
         stake: Stake,
     ) {
-        let recent = Vec::from_iter(
-            self.signals
-                .iter()
-                .copied()
-                .filter(|signal| signal.at.elapsed() <= unheard),
-        );
+        if host.is_lost() {
+            return;
+        }
+        let recent = self
+            .signals
+            .iter()
+            .filter(|signal| signal.at.elapsed() <= unheard);
+        let (stops, ends): (Vec<_>, Vec<_>) = recent.partition(|signal| signal.number == SIGTSTP);
+        self.stop_guests(core, host, unheard, &stops);
+        self.end_guests(core, host, (unheard, stake), &ends);
+    }
+
+    fn stop_guests(
+        &mut self,
+        core: &mut Core,
+        host: &Arc<Host>,
+        unheard: Duration,
+        recent: &[Signal],
+    ) {
+        for pid in core.guests_of(host) {
+            let is_handled = lock(&host.key_handlers).contains(&(pid, SIGTSTP));
+            match recent.iter().filter(|signal| signal.pid == pid).count() {
+                0 => {}
+                1 if is_handled => self.advise(host, unheard, pid, SIGTSTP),
+                _ => {
+                    self.forget_stops(pid);
+                    core.stop_guest(pid, SIGTSTP);
+                }
+            }
+        }
+    }
+
+    fn forget_stops(&mut self, pid: i32) {
+        (self.signals).retain(|signal| (signal.pid, signal.number) != (pid, SIGTSTP));
+    }
+
+    fn end_guests(
+        &mut self,
+        core: &mut Core,
+        host: &Arc<Host>,
+        (unheard, stake): (Duration, Stake),
+        recent: &[Signal],
+    ) {
         let (guests, mut interrupted) = (core.guests_of(host), HashSet::new());
         let mut outside = recent
             .iter()
@@ -76,44 +115,54 @@ impl Interrupts {
             .peekable();
         // A deputy that moves, or has a signalfd, keeps signals pending. A second one would leave no trace there.
         let pending = |pid| {
-            [SIGINT, SIGTERM]
+            ENDING
                 .into_iter()
                 .find(|signal| is_in("ShdPnd:", pid, *signal) && !is_in("SigIgn:", pid, *signal))
         };
-        if host.is_lost()
-            || outside.peek().is_none() && guests.iter().all(|pid| pending(*pid).is_none())
-        {
+        if outside.peek().is_none() && guests.iter().all(|pid| pending(*pid).is_none()) {
             return;
         }
         let insists = |signal: &&Signal| match signal.number {
-            SIGINT => !interrupted.insert(signal.pid),
-            _ => signal.pid == core.command(),
+            SIGTERM => signal.pid == core.command(),
+            _ => !interrupted.insert(signal.pid),
         };
         let for_all = outside.find(insists).map(|signal| signal.number);
         // Guests with snapshots get their signals at home.
         if matches!(stake, Stake::Snapshots(_)) || for_all.is_some() && guests.is_empty() {
             return host.give_up("it is silent, and the job is to end");
         }
-        let handlers = lock(&host.outlive_interrupts).clone();
+        let handlers = lock(&host.key_handlers).clone();
         for pid in guests {
-            let own = recent
-                .iter()
-                .filter(|signal| signal.pid == pid)
-                .map(|signal| signal.number)
-                .max();
+            let own = recent.iter().filter(|signal| signal.pid == pid);
             let is_handled =
-                own == Some(SIGINT) && handlers.contains(&pid) && core.has(core.command());
-            match for_all
-                .or(own.filter(|_| !is_handled))
-                .or_else(|| pending(pid))
-            {
+                |key: &i32| handlers.contains(&(pid, *key)) && core.has(core.command());
+            let (handled, fatal): (Vec<_>, Vec<_>) = own.map(|it| it.number).partition(is_handled);
+            match for_all.or(fatal.into_iter().max()).or_else(|| pending(pid)) {
                 Some(signal) => self.end(core, host, pid, signal),
-                None if is_handled && self.advised.is_none_or(|at| at.elapsed() > unheard) => {
-                    self.advised = Some(Instant::now());
-                    self.narrator.warn(&format!("process {pid} gets Ctrl-C when node {} is back: press it again to end the job now", host.name));
-                }
-                None => {}
+                None => handled
+                    .into_iter()
+                    .for_each(|key| self.advise(host, unheard, pid, key)),
             }
+        }
+    }
+
+    /// Says once in a silence that the key of this `signal` has to wait.
+    fn advise(&mut self, host: &Host, unheard: Duration, pid: i32, signal: i32) {
+        let (key, effect) = match signal {
+            SIGINT => ("Ctrl-C", "end"),
+            SIGQUIT => ("the quit key", "end"),
+            _ => ("Ctrl-Z", "stop"),
+        };
+        if self
+            .advised
+            .get(&signal)
+            .is_none_or(|at| at.elapsed() > unheard)
+        {
+            self.advised.insert(signal, Instant::now());
+            self.narrator.warn(&format!(
+                "process {pid} gets {key} when node {} is back: press it again to {effect} the job now",
+                host.name
+            ));
         }
     }
 
@@ -134,7 +183,10 @@ impl Feature for Interrupts {
             Event::Signalled { deputy, signal } => (deputy.pid, signal.number(), false),
             _ => return,
         };
-        if [SIGINT, SIGTERM].contains(&number) && !is_in("SigIgn:", pid, number) {
+        if number == SIGCONT {
+            self.forget_stops(pid);
+        } else if (number == SIGTSTP || ENDING.contains(&number)) && !is_in("SigIgn:", pid, number)
+        {
             self.signals
                 .drain(..self.signals.len().saturating_sub(REMEMBERED_MAX));
             self.signals.push_back(Signal {

@@ -80,6 +80,8 @@ pub(crate) struct Deputy {
     pub(crate) has_begun: AtomicBool,
     /// Signals that have gone to the host before the body ran. They are delivered at home if it never does.
     pub(crate) early_signals: Mutex<Vec<image::schema::PendingSignal>>,
+    /// Whether the last stop signal that has gone to its host has had its effect, or SIGCONT has followed it.
+    pub(crate) is_stop_over: AtomicBool,
     /// Whether signals are deferred until its host reports that its body runs.
     pub(crate) is_withheld: AtomicBool,
     /// Whether signals are deferred because it is about to leave its host.
@@ -163,6 +165,7 @@ impl Deputy {
             lacks_body: false.into(),
             has_begun: false.into(),
             early_signals: Mutex::default(),
+            is_stop_over: AtomicBool::new(false),
             is_withheld: false.into(),
             is_leaving: false.into(),
             shares_descriptors: false,

@@ -398,6 +398,12 @@ impl Core {
         self.0.body_ended(pid, wait_status);
     }
 
+    /// Stops a guest as the default action of `signal` does, without asking its host.
+    pub(crate) fn stop_guest(&mut self, pid: i32, signal: i32) {
+        self.0
+            .attempt(pid, "stop it", |tracer| tracer.stop_by(pid, signal));
+    }
+
     /// Restores a guest at home if it [has its image](Self::has_image). Otherwise kills it, and tells its user.
     pub(crate) fn fail_guest(&mut self, pid: i32, reason: &Reason) {
         self.0

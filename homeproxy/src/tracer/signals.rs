@@ -2,6 +2,7 @@
 //! body.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 
 use image::interrupted_calls::{self, resume};
 use image::process_state::{fatal_signals, processor_faults, vdso};
@@ -19,6 +20,8 @@ use crate::tracer::{Event, Result, Tracer, core_file, cut_calls};
 
 /// Most signals that are kept until a body runs. A full queue loses signals natively, too.
 const EARLY_SIGNALS_MAX: usize = 64 << 10;
+/// The signals that stop a process unless it handles them.
+const STOPPING: [i32; 3] = [libc::SIGTSTP, libc::SIGTTIN, libc::SIGTTOU];
 
 impl Tracer {
     /// Restores the details of a signal that thread `tid` is about to receive.
@@ -181,6 +184,9 @@ impl Tracer {
             ptrace::set_signal_mask(tid, mask)?;
             return self.resume(tid, Resume::Signal(signal));
         }
+        if signal == libc::SIGCONT || STOPPING.contains(&signal) {
+            (thread.deputy.is_stop_over).store(signal == libc::SIGCONT, SeqCst);
+        }
         // A process-directed signal goes to the leader if that is alive.
         let target = if info.code() == libc::SI_TKILL || tid != tracee.pid {
             tid
@@ -213,14 +219,21 @@ impl Tracer {
         self.resume(tid, Resume::Run)
     }
 
-    /// Sends a stop signal to the deputy itself, for its default action.
+    /// Sends a stop signal to the deputy itself, for its default action, unless SIGCONT has overtaken it.
     pub(super) fn stop_by(&mut self, pid: i32, signal: i32) -> Result<()> {
-        if ![libc::SIGTSTP, libc::SIGTTIN, libc::SIGTTOU].contains(&signal) {
+        if !STOPPING.contains(&signal) {
             return Err(std::io::Error::from_raw_os_error(libc::EINVAL));
         }
         let Some(tracee) = self.tracees.get_mut(&pid) else {
             return Ok(());
         };
+        // A signal that has waited at home was cancelled there.
+        if let Some(thread) = &tracee.thread
+            && thread.deputy.is_stop_over.swap(true, SeqCst)
+            && !thread.deputy.waiting().has(signal)
+        {
+            return Ok(());
+        }
         // At home every signal is for the process.
         tracee.own_signal = tracee.thread.is_some().then_some(signal);
         ptrace::tgkill(pid, pid, signal)

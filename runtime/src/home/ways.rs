@@ -204,7 +204,7 @@ impl Ways {
     }
 
     fn search_home(&self) -> Result<Lane, LaneError> {
-        let (mut contact, since) = (Contact::new(self.keep()), Instant::now());
+        let (mut contact, since) = (Contact::new(Some(self.keep())), Instant::now());
         loop {
             let began = Instant::now();
             let error = match self.open(Some(SEARCH_WITHIN)) {

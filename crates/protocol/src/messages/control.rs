@@ -403,10 +403,10 @@ pub enum ToHome {
         /// The child.
         pid: i32,
     },
-    /// Which guests SIGINT would not end. Home decides by that while this host is silent.
-    OutliveInterrupts {
-        /// All such processes.
-        pids: Vec<i32>,
+    /// Which guests handle or ignore the signals of a terminal's keys. Home decides by that while this host is silent.
+    KeyHandlers {
+        /// Each such process with each such signal.
+        handlers: Vec<(i32, i32)>,
     },
     /// To [`ToHost::KillAndFlush`]: no body of this process runs, and all that it has written precedes this.
     Flushed {
@@ -443,7 +443,7 @@ impl ToHome {
             | ToHome::Unborn { .. }
             | ToHome::Closing
             | ToHome::Flushed { .. }
-            | ToHome::OutliveInterrupts { .. } => None,
+            | ToHome::KeyHandlers { .. } => None,
         }
     }
 
