@@ -317,7 +317,10 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
             Ok(Reply::Done)
         }
         Request::Unheard { node } => match &daemon.purpose {
-            Purpose::SshHome(hosts) => Ok(Reply::Unheard(hosts.unheard_for(&node))),
+            Purpose::SshHome(hosts) => Ok(Reply::Unheard {
+                time: hosts.unheard_for(&node),
+                approval: hosts.approval(&node),
+            }),
             _ => bail!("node {node} has no tunnel"),
         },
         Request::FindRuntime { node, pid } => {

@@ -152,7 +152,7 @@ pub(crate) struct Args {
     /// Keep snapshots at home, so that the job outlives a host
     #[arg(long, help_heading = SAFETY)]
     pub(crate) survive: bool,
-    /// Longest wait for a silent host whose guests would be lost, such as 90s, 2h or forever [default: 15m]
+    /// Wait for a silent host whose guests would be lost or start again, such as 90s, 2h or forever [default: 15m]
     #[arg(long, value_name = "TIME", value_parser = node::host_timeout::parse)]
     #[arg(help_heading = SAFETY, hide_short_help = true)]
     pub(crate) host_timeout: Option<u64>,

@@ -1,7 +1,7 @@
 //! What home can find out about a silent host from the node daemons. `daemon` names the job's own one, if it has one.
 
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use protocol::contact::Answer;
 use sys::thread::SMALL_STACK_BYTES;
@@ -20,12 +20,44 @@ fn ask(daemon: Option<&str>, request: &Request, timeout: Duration) -> anyhow::Re
     Client::of_job(daemon)?.within(timeout)?.ask(request)
 }
 
-/// Returns the silence of the tunnel to `node`.
-pub fn tunnel_unheard_for(daemon: Option<&str>, node: &str) -> Option<Duration> {
-    let node = node.to_owned();
-    match ask(daemon, &Request::Unheard { node }, DAEMON_TIMEOUT) {
-        Ok(Reply::Unheard(time)) => Some(time),
-        _ => None,
+/// What the job's daemon has said of the tunnel to one node.
+pub struct Tunnel {
+    heard: Instant,
+    approval: Option<String>,
+    /// The last request for approval that the user has been shown.
+    shown: Option<String>,
+}
+
+impl Default for Tunnel {
+    fn default() -> Tunnel {
+        Tunnel {
+            heard: Instant::now(),
+            approval: None,
+            shown: None,
+        }
+    }
+}
+
+impl Tunnel {
+    /// Asks for the silence of the tunnel to `node`. It grows while the daemon, which carries the tunnel, does not answer.
+    pub fn unheard_for(&mut self, daemon: Option<&str>, node: &str) -> Duration {
+        let node = node.to_owned();
+        let reply = ask(daemon, &Request::Unheard { node }, DAEMON_TIMEOUT);
+        let Ok(Reply::Unheard { time, approval }) = reply else {
+            return self.heard.elapsed();
+        };
+        self.heard = Instant::now().checked_sub(time).unwrap_or(self.heard);
+        self.approval = approval;
+        time
+    }
+
+    /// Returns a line for the user, once, if the login to `node` waited for approval at the last question.
+    pub fn take_approval(&mut self, node: &str) -> Option<String> {
+        let request = self
+            .approval
+            .take_if(|new| self.shown.as_ref() != Some(new))?;
+        let request = self.shown.insert(request);
+        Some(format!("the login to {node} waits for you: {request}"))
     }
 }
 

@@ -87,7 +87,8 @@ pub enum News {
 /// The state of one end.
 #[derive(Debug, Clone, Copy)]
 pub struct Contact {
-    timeout: Duration,
+    /// The longest wait, if the user has chosen it.
+    timeout: Option<Duration>,
     /// Waking time without a sign of life.
     silence: Duration,
     /// Waking time since the first refusal in a row.
@@ -104,8 +105,8 @@ enum Phase {
 }
 
 impl Contact {
-    /// Returns the contact with an end that has just been heard, and is waited for at most for `timeout`.
-    pub fn new(timeout: Duration) -> Contact {
+    /// Returns the contact with an end that has just been heard, and is waited for at most for the `timeout` that the user has chosen.
+    pub fn new(timeout: Option<Duration>) -> Contact {
         Contact {
             timeout,
             silence: Duration::ZERO,
@@ -120,11 +121,11 @@ impl Contact {
     }
 
     fn wait_for(&self, stake: Stake) -> Duration {
-        self.timeout.min(match stake {
+        self.timeout.unwrap_or(TIMEOUT).min(match stake {
             Stake::Nothing => SHORT_WAIT,
             Stake::Snapshots(work) => SILENT_AFTER.max(work / WORK_PER_WAIT),
-            Stake::Reruns(work) => SHORT_WAIT.max(work / WORK_PER_WAIT),
-            Stake::Processes => Duration::MAX,
+            Stake::Reruns(work) if self.timeout.is_none() => SHORT_WAIT.max(work / WORK_PER_WAIT),
+            Stake::Reruns(_) | Stake::Processes => Duration::MAX,
         })
     }
 

@@ -260,6 +260,7 @@ impl Job {
                 untold::say(&[report::silence(&self.host, wait)]);
                 self.give_up_if_interrupted();
             }
+            Some(Ok((Reply::Approval(line), _))) => untold::say(&[line]),
             Some(Ok((Reply::Back, _))) => {
                 let silence = self.silent_since.take().map(|since| since.elapsed());
                 let silence = node::host_timeout::shown(silence.unwrap_or_default());

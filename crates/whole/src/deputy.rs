@@ -149,6 +149,8 @@ struct State {
     savings: u64,
     /// Since when the host is silent, and how long it is waited for, if the user is to know that.
     silence: Option<(Instant, Duration)>,
+    /// A line for the user while a new login waits for approval.
+    approval: Option<String>,
     /// Bytes of streams since their sum was last checked.
     unchecked_bytes: usize,
     jobs: HashMap<JobId, Job>,

@@ -40,6 +40,8 @@ pub(crate) enum Reply {
     /// The host has been silent for the first time, and is waited for the second in all. If the client shuts its socket down now,
     /// the job is given up.
     Silent(Duration, Duration),
+    /// A line for the user: a new login waits for approval.
+    Approval(String),
     /// It is heard again.
     Back,
     Ended(Box<Outcome>),

@@ -30,6 +30,8 @@ const DROPS: [&str; 4] = [
     "Connection closed by",
     "MaxStartups",
 ];
+/// Words beside a web address by which a login asks to be approved there, as those of Tailscale, Teleport and Cloudflare do.
+const APPROVALS: [&str; 3] = ["authenticat", "browser", "approv"];
 /// Most bytes that start-up files may print before each line of ours.
 const BANNER_BYTES_MAX: u64 = 1 << 20;
 /// Most lines of ssh's standard error that are kept, the latest.
@@ -332,6 +334,21 @@ impl Ssh {
             line.trim_end_matches('.')
         })
         .to_owned()
+    }
+
+    /// Returns the line with the web address at which the user is to approve this login, while it waits for that.
+    pub(super) fn approval(&self) -> Option<String> {
+        let said = lock(&self.said);
+        let asks = |line: &String| {
+            APPROVALS
+                .iter()
+                .any(|word| line.to_lowercase().contains(word))
+        };
+        let has_address = |line: &&String| line.contains("https://") || line.contains("http://");
+        let address = said.lines.iter().rfind(has_address)?;
+        let waits = self.login_time.get().is_none() && !said.has_ended;
+        (waits && said.lines.iter().any(asks))
+            .then(|| address.trim_start_matches(['#', ' ']).to_owned())
     }
 
     /// Returns for how long it has neither made progress nor waited for the user.

@@ -71,6 +71,8 @@ struct Host {
     needs_no_warning: AtomicBool,
     /// Bytes of the programs that it has received.
     uploaded: Mutex<Option<usize>>,
+    /// What ssh says while a login waits for the user's approval.
+    approval: Mutex<Option<String>>,
     status: Mutex<Status>,
     /// Whether its login looks as if it will succeed, although the last one has failed.
     is_promising: AtomicBool,
@@ -115,6 +117,7 @@ pub(super) fn run(job: &SshJob) -> anyhow::Result<()> {
                 is_awaited: true,
                 needs_no_warning: false.into(),
                 uploaded: Mutex::default(),
+                approval: Mutex::default(),
                 status: Mutex::default(),
                 is_promising: true.into(),
                 tunnel: Mutex::default(),
@@ -241,6 +244,12 @@ impl Hosts {
         let host = self.all.iter().find(|host| host.name == name);
         host.and_then(|host| Some(lock(&host.tunnel).as_ref()?.silent_for()))
             .unwrap_or_default()
+    }
+
+    /// Returns what ssh says while a login to a host waits for the user's approval.
+    pub(crate) fn approval(&self, name: &str) -> Option<String> {
+        let host = self.all.iter().find(|host| host.name == name)?;
+        lock(&host.approval).clone()
     }
 
     /// Tells the hosts that the job is over. Returns whether all know it `within` this time.

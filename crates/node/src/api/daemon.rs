@@ -186,7 +186,12 @@ pub enum Reply {
     /// To [`Request::Start`], if the node is reached through ssh: the round-trip time of that.
     Tunnel(Duration),
     /// To [`Request::Unheard`].
-    Unheard(Duration),
+    Unheard {
+        /// The silence.
+        time: Duration,
+        /// What ssh says while a new login waits for the user's approval.
+        approval: Option<String>,
+    },
     /// To [`Request::FindRuntime`].
     Found(protocol::contact::Answer),
     /// To [`Request::Hold`]: a line for each node that cannot be used.

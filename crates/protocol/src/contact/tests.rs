@@ -5,7 +5,7 @@ use super::*;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns the news of an outage of a day, each with its second.
-fn outage(timeout: Duration, stake: Stake, answer: Answer) -> Vec<(u32, News)> {
+fn outage(timeout: Option<Duration>, stake: Stake, answer: Answer) -> Vec<(u32, News)> {
     let mut contact = Contact::new(timeout);
     let news = |second| {
         let sample = Sample {
@@ -29,7 +29,25 @@ fn the_wait_follows_the_stake() {
         (Stake::Reruns(36_000 * SECOND), 900),
         (Stake::Processes, 900),
     ] {
-        let last = outage(TIMEOUT, stake, Answer::None).pop();
+        let last = outage(None, stake, Answer::None).pop();
+        assert_eq!(
+            last,
+            Some((seconds, News::Lost(Loss::Timeout))),
+            "{stake:?}"
+        );
+    }
+}
+
+#[test]
+fn no_work_starts_again_before_the_timeout_of_the_user() {
+    for (timeout, stake, seconds) in [
+        (600, Stake::Reruns(SECOND), 600),
+        (43_200, Stake::Reruns(7200 * SECOND), 43_200),
+        (10, Stake::Reruns(7200 * SECOND), 10),
+        (600, Stake::Snapshots(10 * SECOND), 4),
+        (600, Stake::Nothing, 15),
+    ] {
+        let last = outage(Some(timeout * SECOND), stake, Answer::None).pop();
         assert_eq!(
             last,
             Some((seconds, News::Lost(Loss::Timeout))),
@@ -40,7 +58,7 @@ fn the_wait_follows_the_stake() {
 
 #[test]
 fn only_proof_ends_a_wait_for_ever() {
-    let news = |answer| outage(Duration::MAX, Stake::Processes, answer);
+    let news = |answer| outage(Some(Duration::MAX), Stake::Processes, answer);
     let (silent, lost) = ((7, News::Silent(Duration::MAX)), News::Lost(Loss::Proof));
     assert_eq!(news(Answer::None), [silent]);
     assert_eq!(news(Answer::Refusal), [silent, (9, lost)]);
@@ -83,7 +101,7 @@ fn spell() -> impl Strategy<Value = Spell> {
 
 /// Checks the news of a history that begins in `phase` against a count of its silent waking seconds.
 fn check(mut phase: usize, history: &[Spell]) {
-    let (mut contact, mut unheard, mut awake) = (Contact::new(TIMEOUT), 0, 0);
+    let (mut contact, mut unheard, mut awake) = (Contact::new(None), 0, 0);
     let (mut is_told, mut is_lost) = (false, false);
     for spell in history {
         let (samples, step) = match *spell {

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use node::probes::{self, DOUBT_AFTER, Inquiry, SAMPLE_EVERY};
+use node::probes::{DOUBT_AFTER, Inquiry, SAMPLE_EVERY, Tunnel};
 use protocol::Closer;
-use protocol::contact::{self, Answer, Contact, Loss, News, Sample, Stake};
+use protocol::contact::{Answer, Contact, Loss, News, Sample, Stake};
 
 use super::Deputy;
 
@@ -19,14 +19,14 @@ pub(super) fn follow(deputy: &Arc<Deputy>, lanes: &[Closer]) {
             };
             return deputy.lose(why.to_owned());
         }
-        deputy.change(|state| state.silence = None);
+        deputy.change(|state| (state.silence, state.approval) = (None, None));
     }
 }
 
 fn follow_while_busy(deputy: &Deputy, lanes: &[Closer]) -> Option<Loss> {
     let (setup, daemon) = (&deputy.setup, deputy.setup.way.daemon());
-    let timeout = setup.timeout_s.map(Duration::from_secs);
-    let mut contact = Contact::new(timeout.unwrap_or(contact::TIMEOUT));
+    let mut contact = Contact::new(setup.timeout_s.map(Duration::from_secs));
+    let mut tunnel = Tunnel::default();
     let (mut sampled, mut inquiry) = (Instant::now(), Inquiry::default());
     loop {
         std::thread::sleep(SAMPLE_EVERY);
@@ -35,9 +35,15 @@ fn follow_while_busy(deputy: &Deputy, lanes: &[Closer]) -> Option<Loss> {
             (!state.is_idle() && state.lost.is_none()).then_some(state.runtime)?
         };
         let direct = lanes.iter().filter_map(Closer::unheard_for).min();
-        let uses_tunnel = daemon.is_some() && lanes.iter().any(Closer::is_loopback);
-        let tunnel = uses_tunnel.then(|| probes::tunnel_unheard_for(daemon, &setup.host));
-        let unheard = direct.max(tunnel.flatten()).unwrap_or_default();
+        let uses_tunnel = lanes.iter().any(Closer::is_loopback);
+        let is_asked = daemon.is_some() && (uses_tunnel || direct >= Some(DOUBT_AFTER));
+        let of_tunnel = is_asked.then(|| tunnel.unheard_for(daemon, &setup.host));
+        let unheard = direct
+            .max(of_tunnel.filter(|_| uses_tunnel))
+            .unwrap_or_default();
+        if let Some(line) = tunnel.take_approval(&setup.host) {
+            deputy.change(|state| state.approval = Some(line));
+        }
         let answer = match unheard < DOUBT_AFTER {
             true => {
                 inquiry = Inquiry::default();
@@ -56,7 +62,9 @@ fn follow_while_busy(deputy: &Deputy, lanes: &[Closer]) -> Option<Loss> {
                 let since = Instant::now().checked_sub(unheard).unwrap_or(sampled);
                 deputy.change(|state| state.silence = Some((since, wait)));
             }
-            Some(News::Back(_)) => deputy.change(|state| state.silence = None),
+            Some(News::Back(_)) => {
+                deputy.change(|state| (state.silence, state.approval) = (None, None))
+            }
             Some(News::Lost(loss)) => return Some(loss),
             None => {}
         }

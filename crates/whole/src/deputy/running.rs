@@ -29,6 +29,8 @@ pub(super) struct Running<'a> {
     before: Usage,
     /// Whether the client has been told that the host is silent.
     knows_silence: bool,
+    /// The request for approval that the client has been told.
+    approval: Option<String>,
 }
 
 /// What the deputy has used since its start.
@@ -63,6 +65,7 @@ impl<'a> Running<'a> {
             streams,
             before,
             knows_silence: false,
+            approval: None,
         }
     }
 
@@ -82,7 +85,12 @@ impl<'a> Running<'a> {
             }
             let (progress, silence, is_alone) =
                 (state.progress, state.silence, state.jobs.len() == 1);
+            let approval = state.approval.clone();
             drop(state);
+            if let Some(line) = approval.filter(|line| self.approval.as_ref() != Some(line)) {
+                self.approval = Some(line.clone());
+                self.tell(&Reply::Approval(line));
+            }
             match (
                 std::mem::replace(&mut self.knows_silence, silence.is_some()),
                 silence,

@@ -8,6 +8,7 @@ use anyhow::{anyhow, bail, ensure};
 use protocol::contact::SILENT_AFTER;
 use sys::thread::lock;
 use tokio::io::AsyncBufReadExt;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::last_login::{LastLogin, UsualLogin};
@@ -23,6 +24,8 @@ use crate::ssh::tunnel::{Pipes, Tunnel};
 /// Longest time for a host to answer at first, and the same once another one has. Time at a prompt does not count.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 const ALSO_WITHIN: Duration = Duration::from_secs(8);
+/// The same while the login waits for the user's approval. Its connection may have broken meanwhile.
+const APPROVED_WITHIN: Duration = Duration::from_mins(5);
 /// Hosts are connected in turn. One that is idle for so long loses its turn.
 const TURN: Duration = Duration::from_secs(2);
 /// Time in which a machine that is up accepts a TCP connection, on any continent.
@@ -190,14 +193,16 @@ impl<'a> Login<'a> {
                     .hosts
                     .statuses()
                     .any(|status| matches!(status, Status::Up(_)));
-                if idle
-                    >= if has_another || !self.is_first {
-                        ALSO_WITHIN
-                    } else {
-                        ANSWER_WITHIN
+                let approval = ssh.approval();
+                let longest = match () {
+                    () if approval.is_some() && self.is_first && terminal().is_some() => {
+                        APPROVED_WITHIN
                     }
-                {
-                    return idle.as_secs();
+                    () if has_another || !self.is_first => ALSO_WITHIN,
+                    () => ANSWER_WITHIN,
+                };
+                if idle >= longest {
+                    return (idle.as_secs(), approval);
                 }
             }
         };
@@ -209,7 +214,10 @@ impl<'a> Login<'a> {
         };
         tokio::select! {
             started = start => ensure!(started?, "its daemon has ended"),
-            seconds = give_up => bail!("no answer within {seconds} s: check that `ssh {} true` works", self.host.name),
+            (seconds, approval) = give_up => match approval {
+                Some(_) => bail!("its login was not approved within {seconds} s: run `ssh {} true`, and approve that", self.host.name),
+                None => bail!("no answer within {seconds} s: check that `ssh {} true` works", self.host.name),
+            },
         }
         Ok(())
     }
@@ -230,6 +238,18 @@ impl<'a> Login<'a> {
 
     /// Tries connections of its own for a `tunnel`, since a shared one may be the one that is silent. If it is refused, that one is left.
     pub(super) async fn reconnect(&self, tunnel: &Tunnel) -> anyhow::Result<(Ssh, Pipes)> {
+        let cut_short = Notify::new();
+        tokio::select! {
+            resumed = self.redial(tunnel, Dialling::Short(&cut_short)) => resumed,
+            resumed = self.redial(tunnel, Dialling::Patient(&cut_short)) => resumed,
+        }
+    }
+
+    async fn redial(
+        &self,
+        tunnel: &Tunnel,
+        dialling: Dialling<'_>,
+    ) -> anyhow::Result<(Ssh, Pipes)> {
         let mut attempt = Attempt {
             may_prompt: false,
             has_terminal: false,
@@ -237,10 +257,13 @@ impl<'a> Login<'a> {
         };
         let (mut pause, mut was_down) = (RETRY_AFTER, false);
         loop {
+            if let Dialling::Patient(cut_short) = dialling {
+                cut_short.notified().await;
+            }
             let (ssh, mut pipes) = Ssh::start(&self.host.name, &self.overrides, attempt)?;
             let resumed = tokio::select! {
                 resumed = self.bootstrap(&ssh, &mut pipes, "resume") => resumed.ok(),
-                () = self.await_stall(&ssh) => None,
+                () = self.await_stall(&ssh, dialling) => None,
             };
             match resumed {
                 Some(true) => return Ok((ssh, pipes)),
@@ -271,13 +294,53 @@ impl<'a> Login<'a> {
     }
 
     /// Returns when a new attempt promises more than this one.
-    async fn await_stall(&self, ssh: &Ssh) {
-        let longest = ANSWER_WITHIN.min(ALSO_WITHIN + 2 * self.outcome.get().time);
+    async fn await_stall(&self, ssh: &Ssh, dialling: Dialling<'_>) {
+        let usual = ANSWER_WITHIN.min(ALSO_WITHIN + 2 * self.outcome.get().time);
+        let (mut dialled, mut approval) = (Duration::ZERO, Approval(self.host, false));
         loop {
             sleep(REDIAL_AFTER).await;
-            if ssh.idle_for() >= longest || ssh.has_reached_nobody() {
+            let longest = if approval.show(ssh.approval()) {
+                APPROVED_WITHIN
+            } else {
+                usual
+            };
+            let idle = ssh.idle_for();
+            match dialling {
+                _ if !ssh.has_reached_nobody() => {}
+                Dialling::Short(cut_short) => return cut_short.notify_waiters(),
+                Dialling::Patient(_) => dialled = idle,
+            }
+            if idle >= dialled + longest {
                 return;
             }
         }
+    }
+}
+
+/// How long an attempt may dial.
+#[derive(Clone, Copy)]
+enum Dialling<'a> {
+    /// For [`REDIAL_AFTER`]. It tells when it is cut short.
+    Short(&'a Notify),
+    /// Until ssh has tried all addresses of the host. It begins when a short attempt has been cut short.
+    Patient(&'a Notify),
+}
+
+/// Shows the job that an attempt waits for approval, until the attempt ends.
+struct Approval<'a>(&'a Host, bool);
+
+impl Approval<'_> {
+    /// Returns whether there is a `request`.
+    fn show(&mut self, request: Option<String>) -> bool {
+        if std::mem::replace(&mut self.1, request.is_some()) || self.1 {
+            *lock(&self.0.approval) = request;
+        }
+        self.1
+    }
+}
+
+impl Drop for Approval<'_> {
+    fn drop(&mut self) {
+        self.show(None);
     }
 }
