@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use image::Image;
-use image::process_state::cpu_time::CpuTime;
+use image::process_state::cpu_time::Spent;
 use protocol::messages::calls::ResultFlags;
 use protocol::messages::control::BodyId;
 use sys::thread::Ranked;
@@ -162,7 +162,7 @@ pub(crate) struct Thread {
     /// The thread's lane; empty when the thread has ended or has executed a program.
     pub(crate) link: Ranked<Option<CallLane>>,
     /// CPU time that the thread had used before it arrived.
-    pub(crate) spent: CpuTime,
+    pub(crate) spent: Spent,
 
     pub(crate) call: CurrentCall,
     pub(crate) tasks: Tasks,
@@ -185,7 +185,7 @@ impl Thread {
             outer,
             process,
             link: Ranked::new(&LINK, Some(link)),
-            spent: CpuTime::default(),
+            spent: Spent::default(),
             call: CurrentCall::default(),
             tasks: Tasks::default(),
             mapping: ThreadMapping::default(),

@@ -4,6 +4,8 @@
 //! memory is dropped, except the pages with arguments and environment, so that `ps` still shows
 //! them.
 
+pub mod peak;
+
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
@@ -23,8 +25,8 @@ use crate::inject::{Injector, Loan, is_sent};
 use crate::process_state::pending_signals::{forgotten, queue_own, take_all};
 use crate::process_state::{cpu_time, cpu_timers, landlock, memory_locks, memory_policy};
 use crate::schema::{
-    CpuTime, CpuTimers, Image, Keys, LOWEST_ADDRESS, MemorySettings, PAGE_BYTES, PendingSignal,
-    Policy, SignalAction, TASK_END, ThreadSettings,
+    CpuTimers, Image, Keys, LOWEST_ADDRESS, MemorySettings, PAGE_BYTES, PendingSignal, Policy,
+    SignalAction, Spent, TASK_END, ThreadSettings,
 };
 
 /// Mailboxes and buffers of a deputy: room for 16 threads or children before
@@ -68,7 +70,7 @@ pub struct Deputised {
 
 /// State that a process which has just executed a program reads about itself and its only thread.
 pub struct Told {
-    spent: [CpuTime; 2],
+    spent: [Spent; 2],
     of_memory: MemorySettings,
     of_thread: ThreadSettings,
     cpu_timers: CpuTimers,

@@ -20,10 +20,10 @@ pub use crate::schema::threads::{
     FOREVER, PendingSignal, Rest, SignalAction, Thread, ThreadSettings, Unfinished,
 };
 pub(crate) use crate::schema::usage::ITIMER_WORDS;
-pub use crate::schema::usage::{CpuTime, CpuTimers, MemoryLimit};
+pub use crate::schema::usage::{Counts, CpuTimers, MemoryLimit, Spent};
 
 /// Version of the image's layout; another one is refused.
-pub const VERSION: u32 = 16;
+pub const VERSION: u32 = 17;
 /// Most bytes of an encoded image, without its pages.
 pub const IMAGE_BYTES_MAX: usize = 16 << 20;
 /// Most bytes of pages that arrive with, before and after an image.
@@ -71,9 +71,9 @@ pub struct Image {
     pub departure: u64,
     /// In an image for a host, the number of its body; in an image for home, that of the recall. Unique within the job.
     pub placement: u64,
-    /// CPU time: in an image for a host, what the process has used before; in an image for home,
+    /// In an image for a host, what the process has used before; in an image for home,
     /// what it has used on that host.
-    pub spent: CpuTime,
+    pub spent: Spent,
     /// Settings by prctl(2) and membarrier(2).
     pub settings: MemorySettings,
     /// How the program's future mappings are locked, mlockall(2).
@@ -105,6 +105,20 @@ pub struct Image {
     pub before: Vec<PageRun>,
     /// Checksums of all these pages, by mapping: `crate::page_sums`. Empty in release builds.
     pub sums: Vec<PageSum>,
+}
+
+/// An image, the counts of its process, and those of its threads.
+#[derive(Deserialize)]
+struct Encoded(Image, Counts, Vec<Counts>);
+
+impl From<Encoded> for Image {
+    fn from(Encoded(mut image, counts, of_threads): Encoded) -> Image {
+        image.spent.counts = counts;
+        for (thread, counts) in image.threads.iter_mut().zip(of_threads) {
+            thread.spent.counts = counts;
+        }
+        image
+    }
 }
 
 impl Image {
@@ -153,8 +167,12 @@ impl Image {
 
     /// Wire form.
     pub fn encode(&self) -> Result<Vec<u8>, ImageError> {
-        bincode::serde::encode_to_vec(self, bincode::config::standard())
-            .map_err(|e| ImageError::Refused(format!("cannot be encoded: {e}")))
+        let of_threads = Vec::from_iter(self.threads.iter().map(|thread| thread.spent.counts));
+        bincode::serde::encode_to_vec(
+            (self, self.spent.counts, of_threads),
+            bincode::config::standard(),
+        )
+        .map_err(|e| ImageError::Refused(format!("cannot be encoded: {e}")))
     }
 
     /// Reads and checks the wire form; the bytes come from another machine.
@@ -165,7 +183,7 @@ impl Image {
                 "version {version}, this program has {VERSION}"
             )));
         }
-        Image::decode_as::<Image>(bytes)
+        Image::decode_as::<Encoded>(bytes)
     }
 
     /// Version of an encoded image.

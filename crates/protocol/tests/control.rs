@@ -125,6 +125,7 @@ fn to_home() -> impl Strategy<Value = ToHome> {
             ToHome::Used {
                 pid,
                 user_ns,
+                events: [user_ns; 6],
                 system_ns,
                 peak_bytes,
             }
@@ -330,6 +331,7 @@ fn numbers_of_messages_do_not_change() {
         ToHome::Used {
             pid,
             user_ns: 0,
+            events: [0; 6],
             system_ns: 0,
             peak_bytes: 0,
         },

@@ -103,25 +103,18 @@ pub fn next_change(before_end: impl FnOnce(i32)) -> io::Result<Option<(i32, Chan
 /// Resources used by a process: all of them at the end of its leading thread.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// CPU time in microseconds, of user and system.
-    pub cpu_us: [u64; 2],
-    /// Most memory at any time, in bytes.
-    pub peak_bytes: u64,
+    /// The words of its `struct rusage`.
+    pub words: [u64; 18],
 }
 
 /// As [`next_change`], with what its process has used.
 pub fn next_change_counting() -> Option<(i32, Change, Usage)> {
     let mut usage = std::mem::MaybeUninit::<libc::rusage>::zeroed();
     let (tid, change) = wait4(-1, libc::WNOHANG, Some(&mut usage)).ok()??;
-    // SAFETY: zeros are a valid value, and so is what the kernel writes.
-    let usage = unsafe { usage.assume_init() };
-    let us = |t: libc::timeval| t.tv_sec as u64 * 1_000_000 + t.tv_usec as u64;
-    let used = Usage {
-        cpu_us: [us(usage.ru_utime), us(usage.ru_stime)],
-        // The kernel reports KiB.
-        peak_bytes: (usage.ru_maxrss.max(0) as u64).saturating_mul(1024),
-    };
-    Some((tid, change, used))
+    // SAFETY: the structure has no padding, and consists of zeros or of what the kernel has written.
+    let words =
+        unsafe { std::mem::transmute::<std::mem::MaybeUninit<libc::rusage>, [u64; 18]>(usage) };
+    Some((tid, change, Usage { words }))
 }
 
 /// Waits for the end of a thread that is ending, and reaps it. For threads that the main loop of their tracer does not know.

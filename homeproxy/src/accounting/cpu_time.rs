@@ -1,4 +1,4 @@
-//! CPU time that the job's processes have used on other nodes, which no kernel here has counted.
+//! CPU time, memory and page faults that the job's processes have used on other nodes, which no kernel here has counted.
 //!
 //! It goes with a process that moves, and is added where a guest asks for the CPU time of its
 //! children: wait4(2), waitid(2), getrusage(2), times(2), and SIGCHLD's details.
@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Mutex;
 
 use image::Image;
-use image::process_state::cpu_time::{self, CpuTime, Elsewhere, TICK_NS};
+use image::process_state::cpu_time::{self, Elsewhere, Spent, TICK_NS};
 use sys::proc_text::set_field;
 use sys::ptrace::SignalFields;
 use sys::thread::lock;
@@ -39,16 +39,18 @@ struct Account {
     own: Share,
     threads: HashMap<i32, Share>,
     /// Of its children that were waited for, and theirs.
-    children: CpuTime,
+    children: Spent,
     /// Whether the process has ended and no wait for it is known.
     has_ended: bool,
     /// Whether its parent's SIGCHLD reports its CPU time.
     is_told: bool,
     /// Children that were waited for before their SIGCHLD arrived: a wait that it wakes returns
     /// first. Only the latest, since a SIGCHLD may be ignored, and reports one child only.
-    untold: VecDeque<(i32, CpuTime)>,
+    untold: VecDeque<(i32, Spent)>,
     /// Whether the process has asked for CPU time on a host.
     asks: bool,
+    /// The peak of memory that home's kernel has been shown.
+    shown_bytes: u64,
     /// At home it stops where it asks for CPU time.
     is_counted: bool,
 }
@@ -57,20 +59,20 @@ struct Account {
 #[derive(Default, Clone, Copy)]
 struct Share {
     /// Time that home's kernel had counted when the process left.
-    home: CpuTime,
+    home: Spent,
     /// Time used on nodes that the process has left.
-    elsewhere: CpuTime,
+    elsewhere: Spent,
 }
 
 impl Share {
-    fn all(&self) -> CpuTime {
+    fn all(&self) -> Spent {
         self.home.plus(self.elsewhere)
     }
 }
 
 impl Account {
     /// As a child's: with its children.
-    fn as_child(&self) -> CpuTime {
+    fn as_child(&self) -> Spent {
         self.own.elsewhere.plus(self.children)
     }
 
@@ -78,7 +80,7 @@ impl Account {
     fn take_over(&mut self, pid: i32, child: &Account) {
         self.children = self.children.plus(child.as_child());
         let used = child.own.elsewhere;
-        if !child.is_told && used != CpuTime::default() {
+        if !child.is_told && used != Spent::default() {
             if self.untold.len() == UNTOLD_MAX {
                 self.untold.pop_front();
             }
@@ -87,7 +89,7 @@ impl Account {
     }
 
     /// Time of child `pid`, which was waited for and is reported now.
-    fn tell_late(&mut self, pid: i32) -> Option<CpuTime> {
+    fn tell_late(&mut self, pid: i32) -> Option<Spent> {
         let at = self.untold.iter().position(|(child, _)| *child == pid)?;
         self.untold.remove(at).map(|(_, used)| used)
     }
@@ -167,12 +169,9 @@ impl Accounts {
     }
 
     /// Undoes [`passes_on`](Self::passes_on) of an image with this CPU time of process and threads: the same body continues.
-    pub(crate) fn takes_back(&self, pid: i32, (spent, threads): &(CpuTime, Vec<(i32, CpuTime)>)) {
-        let take = |share: &mut Share, spent: &CpuTime| {
-            let CpuTime { user_ns, system_ns } = &mut share.elsewhere;
-            *user_ns = user_ns.saturating_sub(spent.user_ns);
-            *system_ns = system_ns.saturating_sub(spent.system_ns);
-        };
+    pub(crate) fn takes_back(&self, pid: i32, (spent, threads): &(Spent, Vec<(i32, Spent)>)) {
+        let take =
+            |share: &mut Share, spent: &Spent| share.elsewhere = share.elsewhere.minus(*spent);
         let mut of = lock(&self.of);
         let account = of.entry(pid).or_default();
         take(&mut account.own, spent);
@@ -183,11 +182,11 @@ impl Accounts {
 
     /// Adds the time used on other nodes to the image of a process, for a checkpoint. Returns that of the children
     /// that it has waited for.
-    pub(crate) fn saved(&self, image: &mut Image, is_guest: bool) -> CpuTime {
+    pub(crate) fn saved(&self, image: &mut Image, is_guest: bool) -> Spent {
         let mut of = lock(&self.of);
         settle(&mut of, image.pid);
         let Some(account) = of.get(&image.pid) else {
-            return CpuTime::default();
+            return Spent::default();
         };
         let missing = |share: Share| match is_guest {
             true => share.all(),
@@ -203,7 +202,7 @@ impl Accounts {
 
     /// Takes in the image of a process that is restarted from a checkpoint, and the time of its `children`. It stops
     /// where it asks for CPU time.
-    pub(crate) fn restarted(&self, image: &Image, children: CpuTime) {
+    pub(crate) fn restarted(&self, image: &Image, children: Spent) {
         let mut of = lock(&self.of);
         let account = of.entry(image.pid).or_default();
         account.add(image);
@@ -211,7 +210,7 @@ impl Accounts {
     }
 
     /// A body has ended that had used this.
-    pub(crate) fn used(&self, pid: i32, used: CpuTime) {
+    pub(crate) fn used(&self, pid: i32, used: Spent) {
         if let Some(account) = lock(&self.of).get_mut(&pid) {
             account.own.elsewhere = account.own.elsewhere.plus(used);
         }
@@ -223,7 +222,7 @@ impl Accounts {
         settle(&mut of, pid);
         if let Some(account) = of.get_mut(&pid) {
             account.has_ended = true;
-            if account.as_child() == CpuTime::default() {
+            if account.as_child() == Spent::default() {
                 of.remove(&pid);
             }
         }
@@ -241,6 +240,15 @@ impl Accounts {
     /// Process `pid` stops at home where it asks for CPU time, from now on.
     pub(crate) fn count(&self, pid: i32) {
         lock(&self.of).entry(pid).or_default().is_counted = true;
+    }
+
+    /// Returns the peak of process `pid` and its children, once, if home's kernel does not know it.
+    pub(crate) fn take_unshown_peak(&self, pid: i32) -> Option<u64> {
+        let mut of = lock(&self.of);
+        let account = of.get_mut(&pid)?;
+        let peak_bytes = account.as_child().counts.peak_bytes;
+        let shown_bytes = std::mem::replace(&mut account.shown_bytes, peak_bytes);
+        (peak_bytes > shown_bytes.max(account.own.home.counts.peak_bytes)).then_some(peak_bytes)
     }
 
     /// Whether the process stops where it asks for CPU time.
@@ -273,7 +281,7 @@ impl Accounts {
                 let thread = account.threads.get(&tid);
                 Elsewhere {
                     process: account.own.elsewhere,
-                    thread: thread.map_or(CpuTime::default(), |share| share.elsewhere),
+                    thread: thread.map_or(Spent::default(), |share| share.elsewhere),
                     children: account.children,
                     counted_before: account.own.home,
                 }
@@ -304,9 +312,9 @@ impl Accounts {
     }
 
     /// Time that process `pid` has used on nodes that it has left.
-    pub(crate) fn elsewhere(&self, pid: i32) -> CpuTime {
+    pub(crate) fn elsewhere(&self, pid: i32) -> Spent {
         let of = lock(&self.of);
-        of.get(&pid).map_or(CpuTime::default(), |a| a.own.elsewhere)
+        of.get(&pid).map_or(Spent::default(), |a| a.own.elsewhere)
     }
 
     /// Adds to the details of a signal if it is a SIGCHLD, once. Returns whether that has changed them.
@@ -327,7 +335,7 @@ impl Accounts {
         };
         let used = used.unwrap_or_default();
         used.add_to_ticks(&mut info[INFO_TICKS..INFO_TICKS + 16]);
-        used != CpuTime::default()
+        used != Spent::default()
     }
 
     /// Adds to what a call of process `caller` has written to `data`.
@@ -363,10 +371,10 @@ impl Accounts {
 
     /// Time of a child, for the `caller` that has waited for it. The time of a child that has ended
     /// is added to the caller's, unless the child `stays` to be waited for.
-    fn waited_for(&self, caller: i32, child: i32, stays: bool) -> CpuTime {
+    fn waited_for(&self, caller: i32, child: i32, stays: bool) -> Spent {
         let mut of = lock(&self.of);
         let Some(account) = of.get(&child) else {
-            return CpuTime::default();
+            return Spent::default();
         };
         let used = account.as_child();
         if account.has_ended
@@ -379,14 +387,14 @@ impl Accounts {
     }
 
     /// Time on other nodes of the children that process `pid` has waited for.
-    pub(crate) fn of_children(&self, pid: i32) -> CpuTime {
+    pub(crate) fn of_children(&self, pid: i32) -> Spent {
         let mut of = lock(&self.of);
         settle(&mut of, pid);
-        of.get(&pid).map_or(CpuTime::default(), |a| a.children)
+        of.get(&pid).map_or(Spent::default(), |a| a.children)
     }
 }
 
-fn add_to_usage(data: &mut [u8], at: Option<usize>, used: CpuTime) {
+fn add_to_usage(data: &mut [u8], at: Option<usize>, used: Spent) {
     if let Some(usage) = at.and_then(|at| data.get_mut(at..)) {
         used.add_to_rusage(usage);
     }
@@ -427,9 +435,13 @@ fn ignores_children(pid: i32) -> bool {
 mod tests {
     use super::*;
 
-    const USED: CpuTime = CpuTime {
+    const USED: Spent = Spent {
         user_ns: 70_000_000,
         system_ns: 20_000_000,
+        counts: image::schema::Counts {
+            peak_bytes: 1 << 20,
+            events: [1; 6],
+        },
     };
     // Above what any kernel gives.
     const PARENT: i32 = 1 << 30;
@@ -443,14 +455,11 @@ mod tests {
         accounts.used(CHILD, USED);
         assert_eq!(accounts.waited_for(PARENT, CHILD, false), USED);
         // The child had only stopped.
-        assert_eq!(accounts.of_children(PARENT), CpuTime::default());
+        assert_eq!(accounts.of_children(PARENT), Spent::default());
         lock(&accounts.of).entry(CHILD).or_default().has_ended = true;
         assert_eq!(accounts.waited_for(PARENT, CHILD, true), USED);
         assert_eq!(accounts.waited_for(PARENT, CHILD, false), USED);
-        assert_eq!(
-            accounts.waited_for(PARENT, CHILD, false),
-            CpuTime::default()
-        );
+        assert_eq!(accounts.waited_for(PARENT, CHILD, false), Spent::default());
         assert_eq!(accounts.of_children(PARENT), USED);
     }
 
@@ -462,7 +471,7 @@ mod tests {
         accounts.used(CHILD, USED);
         accounts.ended(CHILD);
         assert_eq!(accounts.of_children(PARENT), USED);
-        assert_eq!(accounts.elsewhere(CHILD), CpuTime::default());
+        assert_eq!(accounts.elsewhere(CHILD), Spent::default());
     }
 
     #[test]

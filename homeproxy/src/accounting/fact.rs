@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use image::process_state::cpu_time::CpuTime;
+use image::process_state::cpu_time::Spent;
 use protocol::messages::control::Latencies;
 use reasons::Reason;
 use serde::Serialize;
@@ -58,7 +58,7 @@ pub(crate) enum Fact<'a> {
     /// A thread has waited for home from `ago_us` before now.
     Waited { wait: &'a Wait, ago_us: u64 },
     /// The CPU time of a body on `node` that has ended or left.
-    Computed { node: u32, used: CpuTime },
+    Computed { node: u32, used: Spent },
     /// The CPU time so far. Once the process has ended, less may be known than before.
     Used(CpuUse),
     /// The guests of the host on `node` cannot share memory with those of other hosts. The process does not matter.

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use image::process_state::cpu_time::CpuTime;
+use image::process_state::cpu_time::Spent;
 use nix::sys::signal::Signal;
 use node::api::job::HOME_NODE;
 use node::api::job_setup::Setup;
@@ -161,7 +161,7 @@ impl Journal {
             used.all_us = cpu_time_us(pid);
         }
         if self.file.is_some() {
-            used.user_us = CpuTime::in_ticks(pid).unwrap_or_default().user_ns / 1000;
+            used.user_us = Spent::in_ticks(pid).unwrap_or_default().user_ns / 1000;
         }
         self.record(pid, Fact::Used(used));
     }

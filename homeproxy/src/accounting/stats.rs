@@ -414,9 +414,10 @@ mod tests {
     }
 
     fn computed(node: u32, user_us: u64) -> Fact<'static> {
-        let used = image::process_state::cpu_time::CpuTime {
+        let used = image::process_state::cpu_time::Spent {
             user_ns: 1000 * user_us,
             system_ns: 1_000_000,
+            counts: Default::default(),
         };
         Fact::Computed { node, used }
     }

@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use image::Image;
 use image::checkpoint::credentials::{Credentials, GROUPS_MAX};
 use image::checkpoint::schema::{Extent, Kin, Process, Timers};
-use image::process_state::cpu_time::{CpuTime, TICK_NS};
+use image::process_state::cpu_time::{Spent, TICK_NS};
 use image::schema::MemoryLimit;
 use sys::proc_text::stat::{self, Field};
 use sys::proc_text::status_field;
@@ -28,7 +28,7 @@ pub(super) struct Stat {
     pub(super) terminal: Option<u64>,
     /// Foreground process group of that terminal.
     foreground: i32,
-    children_spent: CpuTime,
+    children_spent: Spent,
     exit_signal: u8,
     /// Wait status of a zombie.
     pub(super) status: i32,
@@ -51,9 +51,10 @@ impl Stat {
             session: fields.get(Field::Session)?,
             terminal: (device != 0).then(|| libc::makedev(major, minor)),
             foreground: fields.get(Field::ForegroundGroup)?,
-            children_spent: CpuTime {
+            children_spent: Spent {
                 user_ns: fields.get::<u64>(Field::ChildrenUserTicks)? * TICK_NS,
                 system_ns: fields.get::<u64>(Field::ChildrenSystemTicks)? * TICK_NS,
+                counts: Default::default(),
             },
             exit_signal: fields.get(Field::ExitSignal)?,
             status: fields.get(Field::ExitStatus)?,

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use cluster::learned::Usage;
 use cluster::link::Traffic;
-use image::process_state::cpu_time::CpuTime;
+use image::process_state::cpu_time::Spent;
 use node::resources::io_calls;
 use sys::proc_text::status_field;
 
@@ -45,7 +45,7 @@ impl Needs {
     }
 
     /// A process leaves home, where it has used this time since it began.
-    pub(crate) fn departs(&mut self, pid: i32, used: CpuTime) {
+    pub(crate) fn departs(&mut self, pid: i32, used: Spent) {
         let run = self.run(pid);
         run.at_home_ns = used.total_ns();
         if run.away_ns.is_none() {
@@ -54,14 +54,14 @@ impl Needs {
     }
 
     /// A process has left a host, with its CPU time and its traffic there.
-    pub(crate) fn left(&mut self, pid: i32, used: CpuTime, traffic: Traffic) {
+    pub(crate) fn left(&mut self, pid: i32, used: Spent, traffic: Traffic) {
         let run = self.run(pid);
         run.away_ns = Some(run.away_ns.unwrap_or(0).saturating_add(used.total_ns()));
         run.traffic = run.traffic + traffic;
     }
 
     /// Takes in a host's report about a body that has ended, or is about to leave.
-    pub(crate) fn used(&mut self, pid: i32, used: CpuTime, peak_bytes: u64) {
+    pub(crate) fn used(&mut self, pid: i32, used: Spent, peak_bytes: u64) {
         let run = self.run(pid);
         if run.former > 0 {
             run.former -= 1;
@@ -124,10 +124,11 @@ mod tests {
 
     const PID: i32 = 7;
 
-    fn second(n: u64) -> CpuTime {
-        CpuTime {
+    fn second(n: u64) -> Spent {
+        Spent {
             user_ns: n * 1_000_000_000,
             system_ns: 0,
+            counts: Default::default(),
         }
     }
 
@@ -136,7 +137,7 @@ mod tests {
         let mut needs = Needs::default();
         needs.departs(PID, second(1));
         // The process leaves a host, whose report may arrive before its image or after it.
-        needs.used(PID, CpuTime::default(), 300);
+        needs.used(PID, Spent::default(), 300);
         needs.left(PID, second(2), Traffic::of_round_trips(10.0));
         needs.left(PID, second(3), Traffic::of_round_trips(5.0));
         needs.used(PID, second(4), 200);
@@ -175,9 +176,10 @@ mod tests {
     #[test]
     fn figures_of_hosts_do_not_overflow() {
         let mut needs = Needs::default();
-        let much = CpuTime {
+        let much = Spent {
             user_ns: u64::MAX,
             system_ns: u64::MAX,
+            counts: Default::default(),
         };
         for _ in 0..2 {
             needs.left(PID, much, Traffic::default());

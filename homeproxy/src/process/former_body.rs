@@ -4,7 +4,7 @@
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex};
 
-use image::schema::{CpuTime, PendingSignal};
+use image::schema::{PendingSignal, Spent};
 use reasons::Reason;
 use sys::thread::lock;
 
@@ -18,7 +18,7 @@ pub(crate) struct FormerBody {
     /// Signals that have arrived for the process since that image.
     pub(crate) signals: Vec<PendingSignal>,
     /// CPU time in that image: of the process, and of each thread by its id.
-    pub(crate) spent: (CpuTime, Vec<(i32, CpuTime)>),
+    pub(crate) spent: (Spent, Vec<(i32, Spent)>),
 }
 
 impl FormerBody {

@@ -6,7 +6,7 @@ use std::{fmt, io};
 use image::Image;
 use image::page_runs;
 use image::postcopy::source::Source;
-use image::schema::{CpuTime, PageRun, Thread};
+use image::schema::{PageRun, Spent, Thread};
 use sys::maps::MappedInode;
 
 use super::page_store::{self, PageStore};
@@ -84,9 +84,9 @@ impl Snapshot {
 
 /// An image for a host tells the CPU time that home has counted already.
 fn forget_cpu_time(image: &mut Image) {
-    image.spent = CpuTime::default();
+    image.spent = Spent::default();
     for thread in &mut image.threads {
-        thread.spent = CpuTime::default();
+        thread.spent = Spent::default();
     }
 }
 

@@ -6,7 +6,7 @@ use std::thread;
 
 use image::Image;
 use image::schema::{
-    CpuTime, CpuTimers, Keys, Lock, MemorySettings, MmFields, Thread, ThreadSettings, VERSION,
+    CpuTimers, Keys, Lock, MemorySettings, MmFields, Spent, Thread, ThreadSettings, VERSION,
 };
 use protocol::{Frame, Kind, Lane, Secret};
 
@@ -25,7 +25,7 @@ fn image() -> Image {
         rseq: (0, 0, 0),
         robust_list: (0, 0),
         clear_tid: 0,
-        spent: CpuTime::default(),
+        spent: Spent::default(),
         settings: ThreadSettings::default(),
         unfinished: None,
     };
@@ -43,7 +43,7 @@ fn image() -> Image {
         limits: Vec::new(),
         departure: 0,
         placement: 1,
-        spent: CpuTime::default(),
+        spent: Spent::default(),
         settings: MemorySettings::default(),
         new_memory: Lock::None,
         keys: Keys::default(),

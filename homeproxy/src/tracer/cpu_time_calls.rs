@@ -1,11 +1,19 @@
 //! CPU time at home: what a process has used on hosts is added to the results of its calls.
 //!
 //! A process that has asked on a host gets a filter when it comes home, under which it stops at
-//! such calls. Its children inherit it. No other process has one.
+//! such calls. Its children inherit it. No other process has one: but a wait that is under way when
+//! its child ends is [watched](super::watched_calls), and the kernel is shown each [peak of memory](peak).
 
-use sys::ptrace;
+use std::sync::Arc;
+
+use image::deputy::peak;
+use sys::ptrace::{self, Registers};
 use sys::seccomp::COUNTING_MARK;
+use sys::thread::SMALL_STACK_BYTES;
+use sys::window::Call;
 
+use crate::inbox::Order;
+use crate::process::kin;
 use crate::tracer::resume::Resume;
 use crate::tracer::{Result, Tracer};
 
@@ -29,6 +37,70 @@ impl Tracer {
 
     /// Corrects the result of a call that returns CPU time.
     pub(super) fn add_cpu_time(&mut self, tid: i32) -> Result<()> {
+        self.add_to_result(tid)?;
+        self.resume(tid, Resume::Run)
+    }
+
+    /// Corrects the result of a watched call, if that is a wait which no filter has stopped.
+    pub(super) fn add_to_wait(&mut self, pid: i32, tid: i32, regs: &Registers) -> Result<()> {
+        let is_wait = [libc::SYS_wait4, libc::SYS_waitid].contains(&(regs.orig_rax as i64));
+        match is_wait && !self.job.accounts.counts(pid) {
+            true => self.add_to_result(tid),
+            false => Ok(()),
+        }
+    }
+
+    /// Watches the threads at home that wait for the end of `child` and for what it has used.
+    pub(super) fn watch_waits_for(&mut self, child: i32) {
+        let parent = kin::parent(child);
+        if self.job.accounts.counts(parent) || self.deputy(parent).is_some() {
+            return;
+        }
+        let threads = self
+            .tracees
+            .iter()
+            .filter(|(_, tracee)| tracee.pid == parent);
+        for tid in Vec::from_iter(
+            threads
+                .map(|(tid, _)| *tid)
+                .filter(|tid| waits_for_usage(*tid)),
+        ) {
+            self.watch_running(tid);
+        }
+    }
+
+    /// Has a thread show the kernel the peak of deputy `pid`, and order its end with `wait_status` again. Returns whether it does.
+    pub(super) fn show_peak(&mut self, pid: i32, wait_status: i32) -> bool {
+        let threads = self
+            .deputy(pid)
+            .map(|deputy| self.job.deputies.threads_of(deputy));
+        let idle = threads
+            .into_iter()
+            .flatten()
+            .find(|thread| !thread.is_in_call());
+        let Some(thread) = idle.filter(|_| self.processes.recall(pid).is_none()) else {
+            return false;
+        };
+        let Some(peak_bytes) = self.job.accounts.take_unshown_peak(pid) else {
+            return false;
+        };
+        let inbox = Arc::clone(&self.job.inbox);
+        let show = move || {
+            if let Some(mut mailbox) = thread.mailbox.try_lock() {
+                peak::raise(pid, peak_bytes, |calls: &[Call]| {
+                    mailbox.post(calls);
+                    mailbox.wait(None);
+                    // The first result tells if the batch has not been made.
+                    let result = |index| u64::try_from(mailbox.result(index)).ok();
+                    result(0).and(result(calls.len() - 1))
+                });
+            }
+            inbox.order(Order::End { pid, wait_status });
+        };
+        sys::thread::spawn("peak", SMALL_STACK_BYTES, show).is_ok()
+    }
+
+    fn add_to_result(&mut self, tid: i32) -> Result<()> {
         if let Some(pid) = self.tracees.get(&tid).map(|tracee| tracee.pid) {
             match self.job.accounts.add_to_result(pid, tid) {
                 // The program has passed no buffer, or has taken it away.
@@ -36,6 +108,18 @@ impl Tracer {
                 added => added?,
             }
         }
-        self.resume(tid, Resume::Run)
+        Ok(())
     }
+}
+
+/// Whether thread `tid` is blocked in a wait that has a buffer for the child's usage.
+fn waits_for_usage(tid: i32) -> bool {
+    let call = sys::proc_text::read(format!("/proc/{tid}/syscall")).unwrap_or_default();
+    let mut words = call.split_whitespace();
+    let argument = match words.next().and_then(|nr| nr.parse().ok()) {
+        Some(libc::SYS_wait4) => 3,
+        Some(libc::SYS_waitid) => 4,
+        _ => return false,
+    };
+    words.nth(argument).is_some_and(|address| address != "0x0")
 }

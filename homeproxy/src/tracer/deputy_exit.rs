@@ -25,6 +25,10 @@ impl Tracer {
 
     /// Ends a deputy in the same way as its body.
     pub(super) fn end(&mut self, pid: i32, wait_status: i32) -> Result<()> {
+        if self.show_peak(pid, wait_status) {
+            return Ok(());
+        }
+        self.watch_waits_for(pid);
         let Some(tracee) = self.tracees.get_mut(&pid) else {
             return Ok(());
         };

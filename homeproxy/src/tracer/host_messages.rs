@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use image::process_state::cpu_time::CpuTime;
+use image::process_state::cpu_time::{Counts, Spent};
 use protocol::messages::control::{ToHome, ToHost};
 use reasons::Reason;
 use sys::ptrace;
@@ -71,8 +71,14 @@ impl Tracer {
                 user_ns,
                 system_ns,
                 peak_bytes,
+                events,
             } if self.was_at(pid, host) => {
-                let used = CpuTime { user_ns, system_ns };
+                let counts = Counts { peak_bytes, events };
+                let used = Spent {
+                    user_ns,
+                    system_ns,
+                    counts,
+                };
                 self.job.accounts.used(pid, used);
                 self.job.journal.record(
                     pid,

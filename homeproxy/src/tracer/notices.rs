@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use image::interrupted_calls::Unfinished;
-use image::process_state::cpu_time::CpuTime;
+use image::process_state::cpu_time::Spent;
 use image::process_state::mapped_files::Pinned;
 use image::schema::PendingSignal;
 use reasons::Reason;
@@ -72,14 +72,14 @@ pub(crate) enum Event {
     /// A running process leaves home, where it has `spent` that much CPU time.
     Departs {
         pid: i32,
-        spent: CpuTime,
+        spent: Spent,
     },
     /// Processes that share memory have left for different hosts.
     Split,
     /// A running process has left the host of `deputy`, where it has `spent` that much.
     Left {
         deputy: Arc<Deputy>,
-        spent: CpuTime,
+        spent: Spent,
     },
     /// A guest runs at home again. `is_bound`: it has got a new [`Core::bound`].
     CameHome {
@@ -96,7 +96,7 @@ pub(crate) enum Event {
     /// A host reports on a body that has ended, or is about to leave.
     Used {
         pid: i32,
-        used: CpuTime,
+        used: Spent,
         peak_bytes: u64,
     },
     /// A process is about to end; `/proc` still shows its program. At home only if it [stops](Start::stops_at_end) there.

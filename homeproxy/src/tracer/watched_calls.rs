@@ -101,6 +101,9 @@ impl Tracer {
         } else if is_before && self.refuse_optional_ring(tid, regs)? {
             is_last = false;
         } else {
+            if regs.rax as i64 >= 0 {
+                self.add_to_wait(pid, tid, &regs)?;
+            }
             is_failing = self.report_late_error(tid, regs)?;
         }
         let lasts = is_last && (self.watches_all() || is_reported || is_failing);
@@ -152,25 +155,30 @@ impl Tracer {
     /// Checks the calls of all threads at home from now on, as long as [that is needed](Self::watches_all).
     pub(super) fn watch_attachers(&mut self) {
         for tid in Vec::from_iter(self.tracees.keys().copied()) {
-            let Some(tracee) = self
-                .tracees
-                .get_mut(&tid)
-                .filter(|tracee| tracee.thread.is_none())
-            else {
-                continue;
-            };
-            let phase = self
-                .processes
-                .get(tracee.pid)
-                .map(|process| process.phase());
-            if tracee.watched.replace(Watched::anew()).is_none()
-                && !tracee.stopped
-                && !tracee.dumps_core
-                && !matches!(phase, Some(Phase::Stopping(_) | Phase::Stopped))
-            {
-                tracee.passing_stop = Some(PassingStop(wait_start::of_blocked(tid)));
-                self.ask_to_stop(tid);
-            }
+            self.watch_running(tid);
+        }
+    }
+
+    /// Checks the next calls of a thread at home that may be running. A call that it waits in is one of them.
+    pub(super) fn watch_running(&mut self, tid: i32) {
+        let Some(tracee) = self
+            .tracees
+            .get_mut(&tid)
+            .filter(|tracee| tracee.thread.is_none())
+        else {
+            return;
+        };
+        let phase = self
+            .processes
+            .get(tracee.pid)
+            .map(|process| process.phase());
+        if tracee.watched.replace(Watched::anew()).is_none()
+            && !tracee.stopped
+            && !tracee.dumps_core
+            && !matches!(phase, Some(Phase::Stopping(_) | Phase::Stopped))
+        {
+            tracee.passing_stop = Some(PassingStop(wait_start::of_blocked(tid)));
+            self.ask_to_stop(tid);
         }
     }
 

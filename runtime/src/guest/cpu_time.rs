@@ -3,14 +3,14 @@
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use image::Image;
-use image::process_state::cpu_time::{CpuTime, TICK_NS};
+use image::process_state::cpu_time::{Spent, TICK_NS};
 
 /// A program that has used so much CPU time may have read it from a clock that is not traced.
 const UNSEEN_NS: u64 = 100_000_000;
 
 #[derive(Default)]
 pub(crate) struct ProcessCpuTime {
-    spent: CpuTime,
+    spent: Spent,
     /// Reads of CPU time are traced. Otherwise the process may read clocks without the tracer.
     is_traced: bool,
     is_asked: AtomicBool,
@@ -29,7 +29,7 @@ impl ProcessCpuTime {
             spent: if is_traced {
                 image.spent
             } else {
-                CpuTime::default()
+                Spent::default()
             },
             is_traced,
             is_asked: false.into(),
@@ -44,7 +44,7 @@ impl ProcessCpuTime {
         }
     }
 
-    pub(crate) fn spent(&self) -> CpuTime {
+    pub(crate) fn spent(&self) -> Spent {
         self.spent
     }
 
@@ -54,7 +54,7 @@ impl ProcessCpuTime {
     }
 
     /// Whether the program may know its CPU time, having `used` so much here.
-    pub(crate) fn may_be_known(&self, used: CpuTime) -> bool {
+    pub(crate) fn may_be_known(&self, used: Spent) -> bool {
         self.is_asked.load(SeqCst) || !self.is_traced && used.total_ns() >= UNSEEN_NS
     }
 }
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn a_program_that_is_not_traced_may_know_a_long_time_without_asking() {
-        let [short, long] = [1000, 200_000].map(|us| CpuTime::from_us([us, 0]));
+        let [short, long] = [1000, 200_000].map(|us| Spent::from_us([us, 0]));
         let untraced = ProcessCpuTime::default();
         assert!(!untraced.may_be_known(short) && untraced.may_be_known(long));
         untraced.note_asked();

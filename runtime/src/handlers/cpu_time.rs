@@ -1,7 +1,7 @@
 //! getrusage(2), times(2): home knows the children and the ticks, this node knows what the body
 //! uses.
 
-use image::process_state::cpu_time::CpuTime;
+use image::process_state::cpu_time::Spent;
 use syscalls::memory::GuestMemory;
 
 use crate::call::{Syscall, Verdict};
@@ -35,7 +35,7 @@ pub(crate) fn with_own_time(call: Syscall, verdict: Verdict) -> Verdict {
         return verdict;
     }
     let process = &thread.process;
-    let Ok(here) = CpuTime::in_ticks(process.outer.raw()) else {
+    let Ok(here) = Spent::in_ticks(process.outer.raw()) else {
         return Verdict::Gone;
     };
     let mut own = [0; 16];

@@ -3,7 +3,7 @@
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use image::process_state::cpu_time::CpuTime;
+use image::process_state::cpu_time::Spent;
 use protocol::messages::control::ToHome;
 use sys::ptrace::Usage;
 use sys::thread::lock;
@@ -19,7 +19,7 @@ const KILLED_WAIT: Duration = Duration::from_secs(5);
 impl Tracer {
     /// A body has ended and has used this. Reports it to home.
     pub(crate) fn report_usage(&mut self, outer: HostTid, usage: Usage) {
-        let used = CpuTime::from_us(usage.cpu_us);
+        let used = Spent::of_rusage(usage.words);
         let thread = self.thread(outer);
         let Some(process) = thread
             .as_ref()
@@ -49,7 +49,8 @@ impl Tracer {
             pid,
             user_ns: used.user_ns,
             system_ns: used.system_ns,
-            peak_bytes: usage.peak_bytes,
+            peak_bytes: used.counts.peak_bytes,
+            events: used.counts.events,
         });
     }
 

@@ -6,18 +6,20 @@
 use serde::Deserialize;
 
 use crate::schema::{
-    Backing, CpuTime, CpuTimers, FileIdentity, Image, Lock, Mapping, MemoryLimit, MemorySettings,
-    MmFields, PageRun, PendingSignal, SignalAction, Thread, VERSION,
+    Backing, CpuTimers, FileIdentity, Image, Lock, Mapping, MemoryLimit, MemorySettings, MmFields,
+    PageRun, PendingSignal, SignalAction, Spent, Thread, VERSION,
 };
 
 /// Version of these images.
 const FIRST_VERSION: u32 = 10;
+/// Version of later images that end before their [counts](crate::schema::Counts).
+const WITHOUT_COUNTS: u32 = 16;
 
 /// An image within a checkpoint, for serde: [`Image::encode`] of this release or an earlier one.
 pub(super) mod any_version {
     use serde::{Deserializer, Serializer, de, ser};
 
-    use super::{FIRST_VERSION, FirstImage, Image};
+    use super::{FIRST_VERSION, FirstImage, Image, VERSION, WITHOUT_COUNTS};
 
     pub(crate) fn serialize<S: Serializer>(image: &Image, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_bytes(&image.encode().map_err(ser::Error::custom)?)
@@ -27,6 +29,10 @@ pub(super) mod any_version {
         let encoded: Vec<u8> = serde_bytes::deserialize(from)?;
         let image = Image::version_of(&encoded).and_then(|version| match version {
             FIRST_VERSION => Image::decode_as::<FirstImage>(&encoded),
+            WITHOUT_COUNTS => Image::decode_as::<Image>(&encoded).map(|image| Image {
+                version: VERSION,
+                ..image
+            }),
             _ => Image::decode(&encoded),
         });
         image.map_err(de::Error::custom)
@@ -47,7 +53,7 @@ struct FirstImage {
     limits: Vec<MemoryLimit>,
     departure: u64,
     placement: u64,
-    spent: CpuTime,
+    spent: Spent,
     no_huge_pages: u64,
     is_merged: bool,
     cpu_timers: CpuTimers,

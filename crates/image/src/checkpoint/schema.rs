@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::checkpoint::credentials::Credentials;
 use crate::checkpoint::first_release::any_version;
-use crate::schema::{CpuTime, FIRST_AT_HOME, Image, MemoryLimit, READ_ONLY, segment_of};
+use crate::schema::{FIRST_AT_HOME, Image, MemoryLimit, READ_ONLY, Spent, segment_of};
 
 /// Highest descriptor number.
 pub const DESCRIPTOR_MAX: i32 = 1 << 20;
@@ -173,7 +173,7 @@ pub struct Process {
     /// Timers.
     pub timers: Timers,
     /// CPU time of the children that it has waited for.
-    pub children_spent: CpuTime,
+    pub children_spent: Spent,
     /// Names of the threads, in the image's order.
     pub names: Vec<Vec<u8>>,
     /// Descriptors, by number.

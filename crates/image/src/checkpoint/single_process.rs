@@ -9,7 +9,7 @@ use crate::checkpoint::schema::{
     Checkpoint, Descriptor, Extent, Fingerprint, Kin, OpenFile, Process, RegularFile, Role, Target,
     Timers,
 };
-use crate::schema::{CpuTime, Image, MemoryLimit};
+use crate::schema::{Image, MemoryLimit, Spent};
 
 /// Version of these files.
 pub(super) const VERSION: u32 = 1;
@@ -133,7 +133,7 @@ impl Head {
                 interval: self.timers,
                 posix: Vec::new(),
             },
-            children_spent: CpuTime::default(),
+            children_spent: Spent::default(),
             names: self.names,
             descriptors: descriptors.collect(),
             image: Image {

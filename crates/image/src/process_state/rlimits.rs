@@ -17,7 +17,7 @@ use nix::unistd::Pid;
 use sys::limits::{self, KINDS, Limit, Resource, UNLIMITED};
 use sys::ptrace::SignalInfo;
 
-use crate::process_state::cpu_time::CpuTime;
+use crate::process_state::cpu_time::Spent;
 use crate::schema::{Image, MemoryLimit};
 
 /// Limits that apply in the body.
@@ -54,7 +54,7 @@ const SECOND_NS: u64 = 1_000_000_000;
 
 /// Returns the limit for a kernel that has not counted `spent`: a limit of CPU time is lower by
 /// that, in whole seconds.
-pub fn rest(resource: u32, limit: Limit, spent: CpuTime) -> Limit {
+pub fn rest(resource: u32, limit: Limit, spent: Spent) -> Limit {
     let of = |value: u64| match (resource, value) {
         (_, libc::RLIM_INFINITY) => value,
         (limits::RLIMIT_CPU, _) => value.saturating_sub(spent.total_ns() / SECOND_NS),
@@ -67,7 +67,7 @@ pub fn rest(resource: u32, limit: Limit, spent: CpuTime) -> Limit {
 }
 
 /// Reverses [`rest`] for the limits of a body.
-pub fn make_whole(limits: &mut [MemoryLimit], spent: CpuTime) {
+pub fn make_whole(limits: &mut [MemoryLimit], spent: Spent) {
     let seconds = spent.total_ns() / SECOND_NS;
     for limit in limits
         .iter_mut()

@@ -379,6 +379,20 @@ impl Returning<'_> {
         let _ = self.queue_signals(&waiting);
     }
 
+    /// [Shows](crate::deputy::peak) the kernel the peak of memory in the `image`. Call it before the memory is restored.
+    pub fn show_peak(&mut self, image: &Image) {
+        let Some(leader) = self.threads.first_mut() else {
+            return;
+        };
+        let mut maker = Maker::new(leader.tid, leader.place, leader.mailbox);
+        crate::deputy::peak::raise(image.pid, image.spent.counts.peak_bytes, |calls| {
+            for call in calls {
+                maker.add(call.nr as i64, &call.args, "raise the peak of memory");
+            }
+            maker.run_for_result().ok().map(i64::cast_unsigned)
+        });
+    }
+
     /// Installs `filter`, made by [`sys::seccomp::counting`]: the process and its future children
     /// stop whenever they ask for CPU time.
     ///

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::schema::usage::CpuTime;
+use crate::schema::usage::Spent;
 
 /// State of one thread.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ pub struct Thread {
     /// Word cleared and woken when the thread ends, set_tid_address(2).
     pub clear_tid: u64,
     /// CPU time, as `Image::spent`.
-    pub spent: CpuTime,
+    pub spent: Spent,
     /// Settings by prctl(2).
     pub settings: ThreadSettings,
     /// The interrupted call.

@@ -1,14 +1,26 @@
-//! CPU time of a process, and the timers and limits that depend on where it runs.
+//! What a process has used, and the timers and limits that depend on where it runs.
 
 use serde::{Deserialize, Serialize};
 
-/// CPU time, in nanoseconds.
+/// CPU time in nanoseconds, and what else a kernel counts for getrusage(2).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CpuTime {
+pub struct Spent {
     /// In user mode.
     pub user_ns: u64,
     /// In the kernel.
     pub system_ns: u64,
+    /// An [encoded](super::Image::encode) image has them at its end.
+    #[serde(skip)]
+    pub counts: Counts,
+}
+
+/// The fields of a `struct rusage` that Linux fills, other than the times.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Counts {
+    /// Most resident memory at any time, in bytes.
+    pub peak_bytes: u64,
+    /// Minor and major page faults, blocks read and written, voluntary and involuntary context switches.
+    pub events: [u64; 6],
 }
 
 /// Words of a `struct itimerval`: interval and remaining time, each in seconds and microseconds.

@@ -340,6 +340,8 @@ pub enum ToHome {
         system_ns: u64,
         /// Most memory that it has had there at any time, in bytes.
         peak_bytes: u64,
+        /// Minor and major page faults, blocks read and written, voluntary and involuntary context switches.
+        events: [u64; 6],
     },
 
     /// This recalled body waits for another process that shares its memory: recall that one, too.

@@ -427,6 +427,7 @@ impl Tracer {
         deputy: &mut Returning<'_>,
     ) -> Result<Option<Userfault>, ImageError> {
         let pid = image.pid;
+        deputy.show_peak(image);
         let userfault = match memory {
             Memory::Sent(pages, came) => {
                 let device = self.job.arrivals.userfaults.as_ref();

@@ -133,6 +133,7 @@ impl Tracer {
                 user_ns: 0,
                 system_ns: 0,
                 peak_bytes,
+                events: [0; 6],
             });
         }
         let supervisor = Arc::clone(&self.supervisor);
