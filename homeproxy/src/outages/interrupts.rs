@@ -86,9 +86,14 @@ impl Interrupts {
     ) {
         for pid in core.guests_of(host) {
             let is_handled = lock(&host.key_handlers).contains(&(pid, SIGTSTP));
+            // A deputy that moves keeps the signal pending. A second one would leave no trace there.
+            let is_pending = core.is_busy(pid)
+                && is_in("ShdPnd:", pid, SIGTSTP)
+                && !is_in("SigIgn:", pid, SIGTSTP);
             match recent.iter().filter(|signal| signal.pid == pid).count() {
-                0 => {}
-                1 if is_handled => self.advise(host, unheard, pid, SIGTSTP),
+                _ if core.is_stopped(pid) => {}
+                0 if !is_pending => {}
+                1 if is_handled && !is_pending => self.advise(host, unheard, pid, SIGTSTP),
                 _ => {
                     self.forget_stops(pid);
                     core.stop_guest(pid, SIGTSTP);

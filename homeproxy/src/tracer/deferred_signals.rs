@@ -9,6 +9,7 @@ use image::restore::at_home::HELD_SIGNALS;
 
 use sys::ptrace;
 
+use crate::signals::pending::set::bit;
 use crate::tracer::tracee::Signals;
 use crate::tracer::{Question, Result, Tracer};
 
@@ -48,6 +49,10 @@ impl Tracer {
                 ptrace::set_signal_mask(tid, HELD_SIGNALS)?;
                 let pid = tracee.pid;
                 self.signals_deferred(pid, tid);
+            }
+            Signals::Admit(signal) => {
+                ptrace::set_signal_mask(tid, ptrace::signal_mask(tid)? & !bit(signal))?;
+                tracee.signals = Signals::Hold;
             }
             Signals::Release => {
                 if let Some(mask) = tracee.own_mask.take() {

@@ -401,7 +401,7 @@ impl Core {
     /// Stops a guest as the default action of `signal` does, without asking its host.
     pub(crate) fn stop_guest(&mut self, pid: i32, signal: i32) {
         self.0
-            .attempt(pid, "stop it", |tracer| tracer.stop_by(pid, signal));
+            .attempt(pid, "stop it", |tracer| tracer.stop_unasked(pid, signal));
     }
 
     /// Restores a guest at home if it [has its image](Self::has_image). Otherwise kills it, and tells its user.

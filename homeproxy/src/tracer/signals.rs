@@ -14,8 +14,10 @@ use sys::ptrace::{self, Stop};
 use sys::thread::lock;
 
 use crate::signals::{REQUESTS_TO_END, is_from_outside};
+use crate::tracer::phases::Recall;
 use crate::tracer::resume::Resume;
 use crate::tracer::tracee::PassingStop;
+use crate::tracer::tracee::Signals;
 use crate::tracer::{Event, Result, Tracer, core_file, cut_calls};
 
 /// Most signals that are kept until a body runs. A full queue loses signals natively, too.
@@ -160,7 +162,13 @@ impl Tracer {
         if is_recalled && is_for_call(tid)? {
             return self.resume(tid, Resume::Run);
         }
-        if let Some(recall) = self.processes.recall_mut(tracee.pid) {
+        let is_own = tracee.own_signal.take_if(|own| *own == signal).is_some();
+        let is_admitted = is_own && tracee.signals == Signals::Hold;
+        if let Some(recall) = self
+            .processes
+            .recall_mut(tracee.pid)
+            .filter(|_| !is_admitted)
+        {
             if signal == libc::SIGSTOP || recall.is_asked() {
                 debug_assert!(signal <= libc::SIGSYS, "real-time signals stay pending");
                 recall.keep(signal);
@@ -174,8 +182,7 @@ impl Tracer {
         }
         let mut info = ptrace::signal_info(tid)?;
         self.job.accounts.add_to_details(&mut info);
-        let own = tracee.own_signal.take_if(|own| *own == signal).is_some();
-        if own || signal == libc::SIGSTOP || is_own_fault(signal, &info) {
+        if is_own || signal == libc::SIGSTOP || is_own_fault(signal, &info) {
             return self.resume(tid, Resume::Signal(signal));
         }
         if thread.deputy.waiting().has(signal) {
@@ -217,6 +224,21 @@ impl Tracer {
             signal: kept,
         });
         self.resume(tid, Resume::Run)
+    }
+
+    /// Stops a deputy by `signal` although its host has not asked for that, even if it defers signals until its image arrives.
+    pub(super) fn stop_unasked(&mut self, pid: i32, signal: i32) -> Result<()> {
+        let Some(tracee) = self.tracees.get_mut(&pid) else {
+            return Ok(());
+        };
+        if let Some(thread) = &tracee.thread {
+            thread.deputy.is_stop_over.store(false, SeqCst);
+        }
+        if self.processes.recall(pid).is_some_and(Recall::is_asked) {
+            tracee.signals = Signals::Admit(signal);
+            self.ask_to_stop(pid);
+        }
+        self.stop_by(pid, signal)
     }
 
     /// Sends a stop signal to the deputy itself, for its default action, unless SIGCONT has overtaken it.

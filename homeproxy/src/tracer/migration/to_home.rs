@@ -42,6 +42,8 @@ use crate::user_message;
 pub(super) const LET_GO_MAX: Duration = Duration::from_secs(2);
 /// Interval at which that is checked.
 pub(super) const LET_GO_INTERVAL: Duration = Duration::from_micros(50);
+/// Interval at which an image is offered to a deputy that is stopped.
+const STOPPED_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Where the memory of a process is that is restored.
 #[derive(Clone, Copy)]
@@ -64,6 +66,11 @@ impl Tracer {
             // Fails if its lane is gone.
             let _ = returned.answer.send(Err(Reason::RecallOver));
             return;
+        }
+        if self.is_in_group_stop(pid) {
+            // Its user has stopped it while its host was silent, and a stopped deputy makes no calls.
+            returned.since = Instant::now();
+            return self.retry_after(STOPPED_INTERVAL, vec![returned]);
         }
         self.processes.keep_amx(pid, &mut returned.image.settings);
         let followed = image::process_state::rlimits::follow_body(pid, &returned.image);
@@ -159,14 +166,17 @@ impl Tracer {
 
     /// Handles these images again in a moment.
     fn retry(&mut self, all: Vec<Returned>) {
+        self.retry_after(LET_GO_INTERVAL, all);
+    }
+
+    fn retry_after(&mut self, pause: Duration, all: Vec<Returned>) {
         let first = all.first().map_or(0, |returned| returned.pid);
         let again = Step::of(first, |tracer| {
             all.into_iter()
                 .for_each(|returned| tracer.image_arrived(returned));
             Ok(())
         });
-        self.agenda
-            .surely_at(Instant::now() + LET_GO_INTERVAL, again);
+        self.agenda.surely_at(Instant::now() + pause, again);
     }
 
     /// Refuses an image: the process stays on its host.
