@@ -42,21 +42,42 @@ pub fn takes_lines(file: &File) -> bool {
 /// # Errors
 /// The terminal is gone.
 pub fn insert(mut terminal: &File, message: &str) -> io::Result<()> {
-    let text = Vec::from_iter(format!("mosexec: {message}").chars());
-    let rows = text.chunks(sys::room::columns(terminal).unwrap_or(80));
+    let columns = sys::room::columns(terminal).unwrap_or(80);
+    let rows = rows(&format!("mosexec: {message}"), columns);
     // ECMA-48 and VT100: move down, save the cursor, move up, insert a line, reset the colours; then restore the cursor.
-    let rows = rows.map(|row| {
-        format!(
-            "\x1bD\x1b7\x1b[A\x1b[L\x1b[m\r{}\x1b8",
-            String::from_iter(row)
-        )
-    });
+    let rows = rows
+        .iter()
+        .map(|row| format!("\x1bD\x1b7\x1b[A\x1b[L\x1b[m\r{row}\x1b8"));
     terminal.write_all(String::from_iter(rows).as_bytes())
+}
+
+/// Breaks a `text` between its words, so that a web address or a command can be copied. Only a word that fills a row is cut.
+fn rows(text: &str, columns: usize) -> Vec<String> {
+    let mut rows: Vec<Vec<char>> = Vec::new();
+    for word in text.split(' ').map(|word| Vec::from_iter(word.chars())) {
+        match rows
+            .last_mut()
+            .filter(|row| row.len() + word.len() < columns)
+        {
+            Some(row) => row.extend([' '].iter().chain(&word)),
+            None => rows.extend(word.chunks(columns.max(1)).map(<[char]>::to_vec)),
+        }
+    }
+    Vec::from_iter(rows.into_iter().map(String::from_iter))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rows_keep_words_whole() {
+        assert_eq!(
+            rows("go to https://a/1 now", 11),
+            ["go to", "https://a/1", "now"]
+        );
+        assert_eq!(rows("ä abcdefg h", 5), ["ä", "abcde", "fg h"]);
+    }
 
     #[test]
     fn a_long_wait_is_shown_less_and_less_often() {
