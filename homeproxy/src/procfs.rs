@@ -217,11 +217,34 @@ fn read_text(
     let file = File::from(pidfd::getfd(deputy.pidfd.as_fd(), fd).ok()?);
     // EBADF if it is not open for reading.
     file.read_at(&mut [], 0).ok()?;
+    mark_read(&file, link);
     let mut texts = lock(&deputy.proc_files().texts);
     let place = Place::of(call, thread, mailbox, &file)?;
     let done = place.fill_from_text(mailbox, &mut texts, (fd, link), text)?;
     place.advance(&file, done);
     Some(done as i64)
+}
+
+/// A host has moved the offset of `fd`. If that is a file with a kept text, its guest has read the text there.
+pub(crate) fn note_offset(thread: &DeputyThread, fd: i32) {
+    let texts = lock(&thread.deputy.proc_files().texts);
+    let link = || fs::read_link(format!("/proc/{}/fd/{fd}", thread.tid)).ok();
+    if let Some(link) = (!texts.is_empty()).then(link).flatten()
+        && let Some((_, link, _)) = texts
+            .iter()
+            .find(|(_, kept, _)| link.as_os_str() == &**kept)
+        && let Ok(file) = pidfd::getfd(thread.deputy.pidfd.as_fd(), fd)
+    {
+        mark_read(&File::from(file), link);
+    }
+}
+
+/// poll(2) reports an open file of `/sys` as changed until it has been read, which a kept text would hide from the kernel.
+fn mark_read(file: &File, link: &str) {
+    if link.starts_with("/sys/") {
+        // The guest has its text, whatever this returns.
+        let _ = file.read_at(&mut [0], 0);
+    }
 }
 
 /// Returns `result` after the deputy has executed a call: it stops for signals first, so that a

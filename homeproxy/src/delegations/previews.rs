@@ -67,12 +67,16 @@ fn unread(
 }
 
 /// Whether the file at `path` is one by which runtimes learn what they may use. Reading it has no effect, and never waits. Its text
-/// depends on nothing that a guest can change without home.
+/// depends on nothing that a guest can change without home, and no poll(2) reports a change since its last read.
 fn describes_resources(path: &str) -> bool {
+    const REPORTING: [&str; 3] = [".events", ".pressure", ".partition"];
+    let names = Vec::from_iter(path.split('/').skip(1));
+    if let ["sys", "fs", "cgroup", .., name] = names[..] {
+        return !REPORTING.iter().any(|part| name.contains(part));
+    }
     matches!(
-        Vec::from_iter(path.split('/').skip(1))[..],
-        ["sys", "fs", "cgroup", ..]
-            | ["sys", "kernel", "mm", "transparent_hugepage", ..]
+        names[..],
+        ["sys", "kernel", "mm", "transparent_hugepage", ..]
             | [
                 "sys",
                 "devices",

@@ -116,6 +116,7 @@ fn make(job: &Job, thread: &DeputyThread, made: DeputyCall, file: Option<&File>)
             result
         }
         DeputyCall::Seek { fd, offset } => {
+            crate::procfs::note_offset(thread, fd);
             call(thread, libc::SYS_lseek, &[], |_| [fd as u64, offset])
         }
         DeputyCall::SetCloexec { fd, cloexec } => {
