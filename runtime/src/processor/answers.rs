@@ -109,7 +109,7 @@ impl Answers {
         self.lacks_some || kind(&self.shown) != kind(&self.own)
     }
 
-    /// `pinned` returns the real answer of the one CPU that the thread has chosen, if it has.
+    /// `pinned` returns the real answer if the thread knows the CPUs of this host: it has chosen one of them, or its process is wide.
     pub(super) fn get(
         &self,
         leaf: u32,

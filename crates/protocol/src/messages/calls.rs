@@ -126,6 +126,8 @@ pub struct ImageHeader {
     pub has_high_descriptors: bool,
     /// The process may map paged objects, even if it has none yet.
     pub runs_apart: bool,
+    /// The process sees the CPUs of this host.
+    pub is_wide: bool,
 }
 
 /// The first [`Kind::Return`](crate::Kind::Return). The encoded image follows, and then the contents of its pages.
