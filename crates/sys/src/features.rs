@@ -142,7 +142,10 @@ pub fn check(at: Where) -> Result<(), String> {
     let needed = FEATURES.iter().filter(|feature| feature.at.contains(&at));
     let missing: Vec<&Feature> = needed.filter(|feature| !is_there(feature)).collect();
     if missing.is_empty() {
-        return Ok(());
+        return match at {
+            Home => Ok(()),
+            Host => crate::seccomp::watch::check_listener_is_free(),
+        };
     }
     let names: Vec<&str> = missing.iter().map(|feature| feature.name).collect();
     if let Some(remedy) = confinement::remedy(&names) {

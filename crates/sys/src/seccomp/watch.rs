@@ -7,6 +7,26 @@ use super::{
     AUDIT_ARCH_X86_64, FIRST_ARGUMENT, JUMP_EQUAL, JUMP_NOT_LESS, LOAD, RETURN, X32_BIT, op,
 };
 
+/// What to say if the kernel refuses a listener with `EBUSY`.
+const INHERITED_LISTENER: &str = "this login has a seccomp filter with a listener, and Linux allows no second one; \
+    WSL2 adds that filter for networkingMode=mirrored: set networkingMode=nat in .wslconfig, and run `wsl --shutdown`";
+
+/// Checks that the inherited filters of this process leave room for a listener.
+///
+/// # Errors
+/// What has taken it, and what to do.
+pub(crate) fn check_listener_is_free() -> Result<(), String> {
+    let is_free = || {
+        let installed = nix::sys::prctl::set_no_new_privs()
+            .map(|()| install_with(std::iter::empty(), libc::SECCOMP_RET_ALLOW, 0));
+        !matches!(installed, Ok(Err(error)) if error.kind() == io::ErrorKind::ResourceBusy)
+    };
+    match crate::confinement::filters() == 0 || crate::process::succeeds_apart(is_free) {
+        true => Ok(()),
+        false => Err(INHERITED_LISTENER.to_owned()),
+    }
+}
+
 /// When a call is notified. Arguments are given by index, and only their lower half counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum When {
@@ -21,7 +41,7 @@ pub enum When {
 /// Installs the filter, which also notifies all calls by another ABI. Returns the descriptor for its listener.
 ///
 /// # Errors
-/// `EBUSY`: an inherited filter has a listener. `EACCES`: no_new_privs is not set.
+/// An inherited filter has a listener. `EACCES`: no_new_privs is not set.
 pub fn install(calls: impl Iterator<Item = (i64, When)>) -> io::Result<OwnedFd> {
     let calls = calls.map(|(nr, when)| (nr, when, Action::Notify));
     install_with(
@@ -106,6 +126,10 @@ fn install_with(
             flags,
             &raw const program,
         )
+    })
+    .map_err(|error| match error.raw_os_error() {
+        Some(libc::EBUSY) => io::Error::new(error.kind(), INHERITED_LISTENER),
+        _ => error,
     })?;
     // SAFETY: the kernel has just given us this descriptor.
     Ok(unsafe { OwnedFd::from_raw_fd(fd as i32) })
