@@ -315,6 +315,10 @@ impl Tracer {
             thread.is_stopped.store(false, Ordering::SeqCst);
             let pid = tracee.pid;
             if was_stopped && pid == tid {
+                if self.processes.recall(pid).is_some() {
+                    // The stop signal may have been admitted.
+                    tracee.signals = tracee::Signals::Hold;
+                }
                 thread.deputy.host.tell(&ToHost::Thaw {
                     body: thread.deputy.body,
                 });

@@ -52,7 +52,6 @@ impl Tracer {
             }
             Signals::Admit(signal) => {
                 ptrace::set_signal_mask(tid, ptrace::signal_mask(tid)? & !bit(signal))?;
-                tracee.signals = Signals::Hold;
             }
             Signals::Release => {
                 if let Some(mask) = tracee.own_mask.take() {

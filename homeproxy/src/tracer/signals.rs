@@ -163,7 +163,7 @@ impl Tracer {
             return self.resume(tid, Resume::Run);
         }
         let is_own = tracee.own_signal.take_if(|own| *own == signal).is_some();
-        let is_admitted = is_own && tracee.signals == Signals::Hold;
+        let is_admitted = is_own && signal == libc::SIGTSTP;
         if let Some(recall) = self
             .processes
             .recall_mut(tracee.pid)

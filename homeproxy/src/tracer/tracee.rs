@@ -58,7 +58,7 @@ pub(super) enum Signals {
     Leave,
     /// Block all signals.
     Hold,
-    /// Let this signal through, although the others are held.
+    /// Let this stop signal through, although the others are held.
     Admit(i32),
     /// Restore its own mask.
     Release,
