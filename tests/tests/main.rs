@@ -77,6 +77,7 @@ mod survive;
 mod timeouts_at_home;
 mod unprivileged;
 mod upgrade;
+mod usage;
 mod ushering;
 mod web;
 mod whole;

@@ -29,6 +29,8 @@ pub(crate) struct Accounts {
 
 /// Most children of one process that are remembered for their SIGCHLD.
 const UNTOLD_MAX: usize = 16;
+/// Fewer page faults are within what the start of a program or a move changes anyway: 16 MiB of pages.
+const FAULTS_MISSED_MAX: u64 = 4096;
 
 /// One process's.
 #[derive(Default)]
@@ -229,12 +231,15 @@ impl Accounts {
     }
 
     /// Whether process `pid`, which migrates home with this image, has to stop there from now on
-    /// where it asks for CPU time: a program that has never asked cannot tell the difference.
+    /// where it asks for CPU time: it has asked, or it would miss many page faults.
     pub(crate) fn is_to_count(&self, image: &Image) -> bool {
         let of = lock(&self.of);
         let account = of.get(&image.pid);
         let (asks, is_counted) = account.map_or((false, false), |a| (a.asks, a.is_counted));
-        !is_counted && (asks || image.asks_cpu_time)
+        let before = account.map(Account::as_child).unwrap_or_default();
+        let [minor, major, ..] = before.plus(image.spent).counts.events;
+        !is_counted
+            && (asks || image.asks_cpu_time || minor.saturating_add(major) >= FAULTS_MISSED_MAX)
     }
 
     /// Process `pid` stops at home where it asks for CPU time, from now on.

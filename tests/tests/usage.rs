@@ -1,0 +1,80 @@
+//! Peak memory and page faults count on whichever nodes a process has had them.
+
+use homenode_tests::{Case, Way, check, mosexec};
+
+/// `fill` touches 64 MiB of small pages, and frees them. `tells` prints whether a usage has `times` as many faults, and that peak.
+const PRELUDE: &str = "import mmap, os, resource, subprocess, sys
+def move(node): os.system(f'{migrate} {os.getpid()} {node} 2> /dev/null')
+def fill():
+    with mmap.mmap(-1, 64 << 20, mmap.MAP_PRIVATE) as memory:
+        memory.madvise(mmap.MADV_NOHUGEPAGE)
+        for at in range(0, 64 << 20, 4096): memory[at] = 1
+def tells(usage, times=1):
+    print(64 <= usage.ru_maxrss >> 10 < 100 or usage.ru_maxrss, 0 <= usage.ru_minflt - times * 16384 < 12000 or usage.ru_minflt)
+def child(*nodes):
+    if pid := os.fork(): return pid
+    move(nodes[0]); fill()
+    for node in nodes[1:]: move(node)
+    os._exit(0)
+";
+
+fn is_true(script: &str, lines: usize) {
+    let migrate = mosexec().with_file_name("migrate");
+    let case = Case::script(
+        "python3",
+        &format!("migrate = {migrate:?}\n{PRELUDE}{script}"),
+    );
+    check(Way::AmongThree, &case.says(&"True True\n".repeat(lines)));
+}
+
+#[test]
+fn a_process_keeps_its_own_over_moves() {
+    let script = "fill()
+for node in 2, 3, 1, 2: move(node); tells(resource.getrusage(resource.RUSAGE_SELF))
+fill(); move(1); tells(resource.getrusage(resource.RUSAGE_SELF), 2)";
+    is_true(script, 5);
+    is_true(
+        "move(1); move(3); fill(); move(1); tells(resource.getrusage(resource.RUSAGE_SELF))",
+        1,
+    );
+}
+
+#[test]
+fn a_parent_on_a_host_learns_those_of_its_children() {
+    let script = "for nodes in [2], [3], [1, 3], [3, 1]: tells(os.wait4(child(*nodes), 0)[2])
+tells(resource.getrusage(resource.RUSAGE_CHILDREN), 4)";
+    is_true(script, 5);
+}
+
+#[test]
+fn so_does_a_parent_that_has_come_home() {
+    let script =
+        "os.waitpid(child(3), 0); move(1); tells(resource.getrusage(resource.RUSAGE_CHILDREN))
+for nodes in [2], [1, 3], [3, 1]: tells(os.wait4(child(*nodes), 0)[2])";
+    is_true(script, 4);
+}
+
+#[test]
+fn a_small_child_has_a_small_peak() {
+    let script = "peaks = [int(subprocess.check_output(['time', '-o/dev/stdout', '-f%M', 'true'])) for node in (2, 3, 1) if not move(node)]
+print(min(peaks) > 500 or peaks, max(peaks) < 6000 or peaks)";
+    is_true(script, 1);
+}
+
+#[test]
+fn time_learns_the_peak_at_home_and_outside_the_job() {
+    let script = r#"export PATH=$(dirname "$0"):$PATH; fill='$bytes = 1e8; $text = "x" x $bytes'
+        peak() { awk '{ print ($1 > 97000 && $1 < 120000) ? "true" : $1 }' figure; }
+        time='time -o figure -f %M'
+        command $time mosexec --embedded 2 --on 2 perl -e "$fill"; peak
+        command $time mosexec --embedded 2 --on 2 sh -c 'perl -e "$0"; true' "$fill"; peak
+        command $time mosexec --embedded 2 --on 2 perl -e "$fill; undef \$text; system qq(migrate \$\$ 1)"; peak
+        mosexec --embedded 2 --on 1 $time perl -e "system qq(migrate \$\$ 2); $fill"; peak"#;
+    let case = Case::script("bash", script).argument(mosexec());
+    let done = homenode_tests::Running::start(&case, Way::Native).finish();
+    assert_eq!(
+        String::from_utf8_lossy(&done.stdout),
+        "true\n".repeat(4),
+        "{done:?}"
+    );
+}
