@@ -36,7 +36,7 @@ needed='gcc:gcc nm:binutils gcc:libc6-dev git:git make:make python3:python3 perl
         setpriv:util-linux strip:binutils apparmor_parser:apparmor
         sshd:openssh-server ssh:openssh-client sshfs:sshfs sqlite3:sqlite3 strace:strace systemd-analyze:systemd
         ninja:ninja-build node:nodejs python3:python3-psutil go:golang-go python3:python3-numpy python3:libopenblas0-pthread
-        bash:bash-completion'
+        bash:bash-completion time:time'
 [ -z "$minutes" ] || needed="$needed qemu-system-x86_64:qemu-system-x86 cpio:cpio c++:g++ musl-gcc:musl-tools"
 
 is_missing() {
@@ -123,7 +123,7 @@ if [ -n "$minutes" ]; then
     cargo build --release --workspace
     if [ $# = 0 ]; then
         say 'the last release'
-        tests/last-release "$target" || echo 'the upgrade cannot be tested'
+        tests/last-release "$target"
         say 'the fuzzer of the decoders'
         tests/decoders/run --build
         say "Debian's source packages"

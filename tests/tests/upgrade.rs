@@ -41,9 +41,10 @@ fn jobs_version(sources: &Path) -> String {
 /// Upgrades the nodes in this order, while a job of the first runs on the second.
 fn upgrade(order: [usize; 2]) {
     let last = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("last-release/target/debug");
-    if !last.join("mosd").exists() {
-        return eprintln!("NOT RUN: the last release is not built: tests/last-release does that");
-    }
+    assert!(
+        last.join("mosd").exists(),
+        "the last release is not built: run tests/last-release"
+    );
     let mut cluster = Cluster::empty();
     for number in [1, 2] {
         cluster.prepare("").programs.clone_from(&last);
