@@ -23,5 +23,10 @@ fn only_libuv_goes_without_its_io_uring() {
         ));
         assert_eq!(said, "0 moves\n2 stays\n2 stays\n", "{start}");
     }
+    let long_path = "LD_LIBRARY_PATH=$(seq -s: -f /missing/%g 1000)";
+    assert_eq!(
+        run(&format!("mosexec env {long_path} ./libuv n3")),
+        "0 moves\n"
+    );
     assert_eq!(run("mosexec --home ./libuv"), "2 stays\n");
 }

@@ -29,8 +29,8 @@ fn cluster(fault: &str) -> Cluster {
 /// Runs the pool behind these words `until` a command succeeds. Returns what mosexec has said.
 fn pool(cluster: &Cluster, words: &str, until: &str) -> String {
     let script = format!(
-        "{words} -j --spare-home -vv /usr/bin/python3 pool.py 2> log &
-        until {until}; do sleep 0.05; done; touch end; wait $!; cat log >&2"
+        "{words} -j -vv /usr/bin/python3 pool.py 2> log &
+        for _ in $(seq ${{PATIENCE:-600}}); do ! {{ {until}; }} || break; sleep 0.05; done; touch end; wait $!; cat log >&2"
     );
     let said = cluster.node(1).script(&script);
     let log = said.stderr.clone();
@@ -47,7 +47,11 @@ fn a_pool_uses_all_hosts_from_a_home_without_user_namespaces() {
     let cluster = cluster("");
     let until =
         "mosctl events > events; grep -q 'moved n1 → n2' events && grep -q 'moved n1 → n3' events";
-    let log = pool(&cluster, &format!("{WITHOUT_NAMESPACES} mosexec"), until);
+    let log = pool(
+        &cluster,
+        &format!("{WITHOUT_NAMESPACES} mosexec --spare-home"),
+        until,
+    );
     assert!(
         log.contains("→ n2") && log.contains("→ n3") && log.contains("[figures: needs "),
         "{log}"
@@ -60,9 +64,61 @@ fn a_pool_uses_all_hosts_from_a_home_without_user_namespaces() {
 }
 
 #[test]
+fn a_worker_that_sleeps_does_not_hang_the_next_pool_of_such_a_home() {
+    let cluster = cluster("");
+    let idle = "import multiprocessing, time
+def warm():
+    while time.process_time() < 0.4: sum(range(10000))
+first = multiprocessing.get_context('fork').Pool(1); first.apply(warm); time.sleep(3)\n";
+    std::fs::write(
+        cluster.node(1).directory().join("pool.py"),
+        [idle, POOL].concat(),
+    )
+    .expect("a file of our own");
+    let log = pool(
+        &cluster,
+        &format!("{WITHOUT_NAMESPACES} mosexec"),
+        "[ $(grep -c 'moved n1' log) -ge 5 ]",
+    );
+    assert!(log.matches("moved n1").count() >= 5, "{log}");
+}
+
+#[test]
+fn a_scheduler_that_never_rests_lets_its_job_end_and_be_killed() {
+    let script = "export HOMENODE_FAULT=restless; mosexec -j sh -c 'echo ends | cat'
+        mosexec -j sh -c ': > begun; exec sleep 600' & until [ -e begun ]; do sleep 0.02; done
+        kill -9 $!; wait $! || echo $?";
+    assert_eq!(
+        Cluster::of(2, "").node(1).script(script).ok(),
+        "ends\n137\n"
+    );
+}
+
+#[test]
+fn a_pool_leaves_a_home_whose_login_has_a_seccomp_listener() {
+    let cluster = cluster("");
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/programs/listener.c");
+    let script = format!(
+        "gcc -o listener {source}; ./listener mosctl doctor 2>&1 | grep -c -m1 networkingMode=nat
+        ./listener mosexec --embedded 2 --on 2 true 2>&1 | grep -c networkingMode=nat"
+    );
+    assert_eq!(cluster.node(1).script(&script).ok(), "1\n1\n");
+    let log = pool(
+        &cluster,
+        "./listener mosexec --spare-home",
+        "[ $(grep -c 'moved n1' log) -ge 5 ]",
+    );
+    assert!(last_line(&log).contains("networkingMode=nat"), "{log}");
+}
+
+#[test]
 fn a_pool_avoids_a_host_without_userfaultfd_and_names_it() {
     let cluster = cluster("share-pages");
-    let log = pool(&cluster, "mosexec", "[ $(grep -c moved log) -ge 4 ]");
+    let log = pool(
+        &cluster,
+        "mosexec --spare-home",
+        "[ $(grep -c moved log) -ge 4 ]",
+    );
     assert!(!(log.contains("→ n2") && log.contains("→ n3")), "{log}");
     assert!(
         last_line(&log).starts_with("mosexec: node n3 cannot share memory"),

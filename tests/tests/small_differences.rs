@@ -74,3 +74,13 @@ os.chmod('directory/inner', 0o700); move(3); move(1)
 data = os.read(events, 4096); print(len(data), hex(struct.unpack_from('I', data, 4)[0]))";
     as_natively(script, "32 0x40000004");
 }
+
+#[test]
+fn poll_reports_a_file_of_sys_as_changed_only_until_it_is_read() {
+    let script = "import select
+def changed(fd): watch = select.poll(); watch.register(fd, select.POLLPRI); return len(watch.poll(0))
+def read(fd): os.read(fd, 99)
+for step in int, read, lambda fd: (read(fd), read(fd), os.lseek(fd, 0, 0)), lambda fd: (read(fd), move(1)):
+    fd = os.open('/sys/devices/system/cpu/online', 0); step(fd); print(changed(fd), end=' ')";
+    as_natively(script, "1 0 0 0");
+}

@@ -23,6 +23,7 @@ macro_rules! in_both_ways {
 in_both_ways! {
     every_part_of_a_program_sees_home
     a_library_that_is_loaded_after_a_move_sees_home
+    so_does_stripped_assembly_without_unwind_tables
     the_user_can_allow_more
     the_interception_leaves_no_trace
     written_code_still_runs_at_home
@@ -47,6 +48,14 @@ fn a_library_that_is_loaded_after_a_move_sees_home(way: &str) {
         mosexec --embedded 2 --on 1 ./features late > out & await grep -q ready out
         migrate $! 2; touch moved; wait $!; cat out"#;
     assert_eq!(output_of(way, script), "ready\nprogram no, library no\n");
+}
+
+/// x264 and FFmpeg ask in this way.
+fn so_does_stripped_assembly_without_unwind_tables(way: &str) {
+    let script = r#"echo '.globl ask; ask: push %rbx; mov $1, %eax; cpuid; mov %ecx, %eax; pop %rbx; ret' > ask.s
+        echo 'int ask(void); int main(void) { return ask() >> 28 & 1; }' > main.c
+        gcc -O1 -s -z noexecstack main.c ask.s; ./a.out || echo native; $away ./a.out || echo guest"#;
+    assert_eq!(output_of(way, script), "native\n");
 }
 
 fn the_user_can_allow_more(way: &str) {

@@ -99,6 +99,104 @@ fn a_waiting_job_can_be_ended_and_leaves_nothing_on_its_host() {
     site.await_nothing_left(&[1, 2]);
 }
 
+/// Runs a command as a shell with job control does, and logs each change of its state to `NAME.states`.
+const JOB_CONTROL: &str = r#"perl -MPOSIX -e '$| = 1; unless (fork) { setpgrp; exec @ARGV }
+    while (waitpid(-1, WUNTRACED) > 0) { $_ = ${^CHILD_ERROR_NATIVE}; print WIFSTOPPED($_) ? "stopped " . WSTOPSIG($_) : "ended " . ($_ & 127), "\n" }'"#;
+
+#[test]
+fn a_waiting_job_obeys_ctrl_z_and_the_quit_key() {
+    let Some(site) = Site::of(1) else { return };
+    let jobs = ["plain", "moving", "handles", "quits"].map(|name| {
+        let handler = if name == "handles" { "$SIG{TSTP} = sub {}; sleep 1;" } else { "" };
+        let job = site.spawn(1, &format!(
+            "ulimit -c unlimited; {JOB_CONTROL} env --default-signal mosexec --ssh h2 --lock perl -e '{handler}
+            open F, q(>{name}.pid); print F qq($$\\n); close F; warn qq(begun\\n); <STDIN>' 2> {name} > {name}.states"
+        ));
+        site.await_text(name, "begun", 1);
+        job
+    });
+    site.network.cut(1);
+    let migrate = site.spawn(1, "migrate $(cat moving.pid) home");
+    site.await_text("moving", "is silent", 1);
+    site.sh(1, "kill -QUIT $(cat quits.pid)");
+    for round in 1..=2 {
+        site.sh(1, "for name in plain moving; do kill -CONT $(cat $name.pid); kill -TSTP $(cat $name.pid); done");
+        site.await_text("plain.states", "stopped 20", round);
+        site.await_text("moving.states", "stopped 20", round);
+    }
+    site.sh(1, "kill -TSTP $(cat handles.pid)");
+    site.await_text("handles", "press it again to stop", 1);
+    site.sh(1, "kill -TSTP $(cat handles.pid)");
+    site.await_text("handles.states", "stopped 20", 1);
+    site.await_text("quits.states", "ended 3", 1);
+    site.network.mend(1);
+    site.await_text("moving", "is back", 1);
+    site.sh(1, "kill -CONT $(cat {plain,moving,handles}.pid)");
+    let moved = Said::at_end_of(migrate);
+    assert!(
+        moved.status == 0 || moved.stderr.contains("it is stopped"),
+        "{moved:?}"
+    );
+    jobs.into_iter()
+        .for_each(|job| _ = Said::at_end_of(job).ok());
+    let twice = "stopped 20\nstopped 20\nended 0\n";
+    assert_eq!(
+        site.sh(1, "cat {plain,moving,handles}.states; find . -name 'core*'"),
+        format!("{twice}{twice}stopped 20\nended 0\n")
+    );
+}
+
+/// Ends the job's ssh, as a broken connection does.
+const BREAKS: &str = "kill $(cat ssh.pid)";
+
+/// Starts a job over a tunnel, whose ssh runs these `commands` before each later login.
+fn start_with_later_logins(site: &Site, commands: &str) -> Child {
+    site.network.firewall(1, "");
+    let login = format!(
+        "#!/bin/sh\nif [ -e ssh.pid ]; then {commands}; fi\necho $$ > ssh.pid; exec ssh \"$@\""
+    );
+    std::fs::write(site.path("login"), login).unwrap();
+    let directory = site.path("").display().to_string();
+    let job = site.spawn(1, &format!(
+        "sed -i '2i cd {directory}' login; chmod +x login; HOMENODE_SSH=$PWD/login exec mosexec --ssh h2 --lock {COPIES} 2> said"
+    ));
+    site.await_text("said", "begun", 1);
+    job
+}
+
+#[test]
+fn a_new_login_that_waits_for_approval_shows_its_address_and_is_not_ended() {
+    let Some(site) = Site::of(1) else { return };
+    let waits = "echo '# To authenticate, visit: https://login.example/'$$ >&2; until [ -e approved.$$ ]; do sleep 0.1; done";
+    let job = start_with_later_logins(&site, waits);
+    site.sh(1, BREAKS);
+    site.await_text(
+        "said",
+        "the login to h2 waits for you: To authenticate, visit: https://",
+        1,
+    );
+    // Longer than other attempts last.
+    site.sh(
+        1,
+        "sleep 12; touch approved.$(sed -n 's|.*example/||p' said)",
+    );
+    ends_right(job);
+}
+
+#[test]
+fn a_new_login_reaches_the_second_address_of_its_host() {
+    let Some(site) = Site::of(1) else { return };
+    let job = start_with_later_logins(&site, "set -- -o HostName=both -o ConnectTimeout=5 \"$@\"");
+    site.sh(
+        1,
+        &format!(
+            "ip neighbour add 10.77.0.0 lladdr 02:00:00:00:00:02 dev eth0 nud permanent
+        printf '10.77.0.%s both\\n' 0 2 > hosts; mount --bind hosts /etc/hosts; {BREAKS}"
+        ),
+    );
+    ends_right(job);
+}
+
 /// The shell moves home, and leaves its child on the host. When that has ended, it waits until its programs start there again.
 const USES_IT_AGAIN: &str = r#"--lock sh -c 'perl -e "mkdir q(made); sleep" & until [ -e made ] && migrate $$ home; do sleep 0.1; done
     echo begun >&2; wait $!; echo $?; until sh -c "mosps -o host,pid | grep -q \"^h2 *\$\$\$\""; do sleep 0.3; done'"#;
@@ -138,13 +236,19 @@ fn only_a_program_that_would_repeat_itself_is_given_up_soon() {
     let jobs = [
         start(&site, "plain", &waits("q()")),
         start(&site, "random", &waits("rand")),
+        start(
+            &site,
+            "chosen",
+            &format!("--host-timeout 2h {}", waits("q()")),
+        ),
     ];
     site.network.cut(2);
     site.await_text("plain", "up to 15 s, and then repeats its work", 1);
     site.await_text("random", "up to 15 min", 1);
+    site.await_text("chosen", "up to 2 h", 1);
     site.sh(1, ": > over");
     site.network.mend(2);
-    assert_eq!(jobs.map(status_of), [0, 0]);
+    assert_eq!(jobs.map(status_of), [0; 3]);
 }
 
 /// Each job moves to and fro all the time, in its own way, so the outages meet them in different phases.
