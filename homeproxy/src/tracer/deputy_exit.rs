@@ -153,6 +153,8 @@ fn ending_calls(
             let signal = signal as u64;
             let how = libc::SIG_UNBLOCK as u64;
             vec![
+                // A core file of the deputy would not have the program's memory.
+                Call::new(libc::SYS_prctl, &[libc::PR_SET_DUMPABLE as u64, 0]),
                 Call::new(libc::SYS_rt_sigaction, &[signal, action, 0, 8]),
                 Call::new(libc::SYS_rt_sigprocmask, &[how, action + 32, 0, 8]),
                 Call::new(libc::SYS_tgkill, &[pid as u64, pid as u64, signal]),
