@@ -52,15 +52,14 @@ fn best_is_another_node_for_each_process_of_a_job() {
 
 #[test]
 fn a_new_program_starts_elsewhere_while_its_first_run_still_computes() {
-    let cluster = Cluster::of(
-        2,
-        "speed = 1\n[guests]\ncpus = [0]\n[balance]\nmigrate = false",
-    );
+    // A host that counted the load of home's CPU would look as busy as home.
+    let cluster = Cluster::of_idle(2, "speed = 1\n[balance]\nmigrate = false");
     // None of them ends before one has been placed, so the daemon learns nothing. One that mostly made calls would stay at home.
     let script = r#"
         echo 'until [ -e end ]; do for ((i = 0; i < 20000; i++)); do :; done; done' > computes
-        taskset -c 0 mosexec -v --best -- sh -c 'for i in 1 2 3 4 5 6; do bash computes & done; wait' 2> log &
-        until grep -q 'bash.*is placed on n2' log; do sleep 0.05; done
-        touch end; wait $!"#;
-    let _ = cluster.node(1).script(script).ok();
+        mosexec -vv --best -- sh -c 'for i in 1 2 3 4 5 6; do bash computes & sleep 0.5; done; wait' 2> log &
+        for _ in $(seq 2000); do ! grep -q 'bash.*is placed on n2' log || break; sleep 0.05; done
+        touch end; wait $!; cat log"#;
+    let log = cluster.node(1).script(script).ok();
+    assert!(log.contains("is placed on n2"), "{log}");
 }

@@ -14,7 +14,7 @@ const WITHOUT_NAMESPACES: &str = r#"unshare -Ur sh -c 'echo 0 > /proc/sys/user/m
 
 /// Home and two hosts of one core each. The last one has this fault.
 fn cluster(fault: &str) -> Cluster {
-    let mut cluster = Cluster::of(3, "speed = 1\n[guests]\ncpus = [0]\nnice = 0");
+    let mut cluster = Cluster::of_idle(3, "speed = 1\n[guests]\nnice = 0");
     let last = cluster.node_mut(3);
     last.kill();
     last.launch(&[], &[("HOMENODE_FAULT", fault)]);
@@ -30,7 +30,7 @@ fn cluster(fault: &str) -> Cluster {
 fn pool(cluster: &Cluster, words: &str, until: &str) -> String {
     let script = format!(
         "{words} -j -vv /usr/bin/python3 pool.py 2> log &
-        for _ in $(seq ${{PATIENCE:-600}}); do ! {{ {until}; }} || break; sleep 0.05; done; touch end; wait $!; cat log >&2"
+        for _ in $(seq 300); do ! {{ {until}; }} || break; sleep 0.05; done; touch end; wait $!; cat log >&2"
     );
     let said = cluster.node(1).script(&script);
     let log = said.stderr.clone();

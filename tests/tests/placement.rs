@@ -103,7 +103,9 @@ fn forked_workers_leave_without_their_parent() {
 
 #[test]
 fn spawned_workers_open_the_semaphores_of_their_parent_without_coming_home() {
-    let script = "/usr/bin/python3 pool.py spawn & until [ -e 0.works -a -e 1.works -a -e 2.works ]; do sleep 0.05; done; touch end; wait";
+    // A first worker that slept until its parent has sent it its data would make the second one count as a helper.
+    let script = "echo 'import sys; \"--multiprocessing-fork\" in sys.orig_argv and sum(range(20000000))' > sitecustomize.py
+        PYTHONPATH=. /usr/bin/python3 pool.py spawn & until [ -e 0.works -a -e 1.works -a -e 2.works ]; do sleep 0.05; done; touch end; wait";
     let (output, log) = placed(3, "--apart --lock", script);
     assert_eq!(output, "[0, 1, 4]\n");
     assert!(

@@ -112,6 +112,18 @@ impl Cluster {
         cluster
     }
 
+    /// As [`of`](Self::of), with nodes of one core on which only their own guests count as load: [`hardware::CORES`].
+    #[must_use]
+    pub fn of_idle(count: u8, more: &str) -> Cluster {
+        let mut cluster = Cluster::empty();
+        for number in 1..=usize::from(count) {
+            cluster.prepare(more).offer_cores(1);
+            cluster.join(number);
+        }
+        cluster.await_up(usize::from(count));
+        cluster
+    }
+
     /// A cluster whose nodes are hosts of their own. `None` where that is impossible: see
     /// [`Network::of`].
     ///

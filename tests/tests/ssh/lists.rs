@@ -124,9 +124,11 @@ fn one_named_host_gets_the_threaded_programs() {
 
 #[test]
 fn a_long_job_with_idle_hosts_says_why() {
+    // Others make the host look busy.
     prints(
-        "printf 'all:\\n\\t@-timeout 12 nice sh -c \"while :; do :; done\"' > Makefile
-         python3 terminal.py never mosexec --lock -j make -sj1 | grep -o 'too few.*:'",
+        "for _ in $(seq $((2 * alone))); do timeout 12 chrt --idle 0 sh -c 'while :; do :; done' & done
+         printf 'all:\\n\\t@-timeout 12 nice sh -c \"while :; do :; done\"' > Makefile
+         python3 terminal.py never mosexec --lock -j make -sj1 | grep -o 'too few.*:'; wait",
         "too few workers, as make was given a worker count:\n",
     );
 }
