@@ -272,6 +272,17 @@ def stream():
     assert int(reader.stdout.read()) == zlib.crc32(b"".join(pieces))
 
 
+def stream_of_a_shared_pipe():
+    """As under timeout(1), or in a subshell: another process has the pipe open, and could write it."""
+    pieces = [bytes([count % 251]) * (4096 << count % 2) for count in range(400)]
+    reader = at_home("import zlib; print(zlib.crc32(sys.stdin.buffer.read()))", stdin=subprocess.PIPE)
+    other = os.dup(reader.stdin.fileno())
+    for piece in pieces:
+        assert os.write(other, piece) == len(piece)
+    os.close(other), reader.stdin.close()
+    assert int(reader.stdout.read()) == zlib.crc32(b"".join(pieces))
+
+
 def standard_streams():
     """As each program in Go does after it has started a thread."""
     for count in range(TIMES // 4):

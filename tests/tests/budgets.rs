@@ -43,7 +43,7 @@ fn cost(cluster: &Cluster, job: &str) -> Cost {
 }
 
 /// Each habit, with the most round trips that it may take.
-const HABITS: [(&str, u64); 22] = [
+const HABITS: [(&str, u64); 23] = [
     ("capture", 260),
     ("capture_after_fork", 500),
     ("discarded", 30),
@@ -65,6 +65,7 @@ const HABITS: [(&str, u64); 22] = [
     ("own_resources", 190),
     ("resources_beside_a_mapping", 110),
     ("stream", 260),
+    ("stream_of_a_shared_pipe", 330),
     ("standard_streams", 80),
 ];
 /// Those that gain only where a round trip takes long.

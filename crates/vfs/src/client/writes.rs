@@ -18,8 +18,8 @@ const CREDIT_MIN: u64 = DATA_MAX;
 const CREDIT_MAX: u64 = 256 << 20;
 /// What a write costs besides its bytes if it does not continue the last one: it may begin and end in new blocks.
 const SEEK_COST: u64 = 8 << 10;
-/// Longest write to a [`Stream`] that is deferred.
-const STREAM_WRITE_MAX: u64 = 1024;
+/// Longest write to a [`Stream`] that is deferred: a buffer of stdio, or of Python.
+const STREAM_WRITE_MAX: u64 = 8 << 10;
 /// What the shortest one costs. That limits the calls which wait for a deputy.
 const STREAM_COST_MIN: u64 = 4;
 /// Forwarded writes after which credit for a pipe or a terminal is asked for.
@@ -267,10 +267,10 @@ impl Client {
                 (stream.left.saturating_sub(bytes.max(STREAM_COST_MIN)), true);
             table.deferred.add_to_deputy();
             shared.log.hurry(table.pid);
-            table.pending.push(DeputyCall::Write {
-                fd,
-                data: data.to_vec(),
-            });
+            let pieces = data.chunks(PIPE_BUF).map(<[u8]>::to_vec);
+            table
+                .pending
+                .extend(pieces.map(|data| DeputyCall::Write { fd, data }));
             return Ok(());
         }
         let (pid, (file, description)) = (table.pid, table.use_file(fd).ok_or_else(Ask::default)?);
