@@ -51,3 +51,8 @@ fn file_3_with_image_16_is_read() {
 fn file_4_is_read() {
     assert_readable("file-4.checkpoint");
 }
+
+#[test]
+fn file_5_with_image_16_is_read() {
+    assert_readable("file-5-image-16.checkpoint");
+}
