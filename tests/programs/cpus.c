@@ -1,6 +1,7 @@
 /* Counts CPUs and runs on them. Each argument is a step, which prints one line. */
 #define _GNU_SOURCE
 #include <assert.h>
+#include <cpuid.h>
 #include <errno.h>
 #include <glob.h>
 #include <pthread.h>
@@ -85,10 +86,17 @@ static void highest(void) {
     printf("highest %d\n", most);
 }
 
+static void apic(void) {
+    unsigned a, b, c, d;
+    __cpuid(1, a, b, c, d);
+    printf("%u\n", b >> 24);
+}
+
 int main(int words, char **step) {
     setvbuf(stdout, NULL, _IOLBF, 0);
     while (*++step) {
         if (!strcmp(*step, "count")) count();
+        else if (!strcmp(*step, "apic")) apic();
         else if (!strcmp(*step, "pin")) pin();
         else if (!strcmp(*step, "highest")) highest();
         else if (!strcmp(*step, "allowed")) printf("allowed %d\n", allowed());

@@ -242,3 +242,11 @@ fn a_host_that_has_only_other_cpus_shows_them_as_possible() {
         ],
     );
 }
+
+/// The fault makes the processors differ, so that the host answers CPUID.
+#[test]
+fn cpuid_shows_a_wide_process_the_topology_of_its_host() {
+    let script = "away=$(HOMENODE_FAULT=home-registers mosexec -j --on n2 ./cpus apic)
+        [ $away = $(taskset -c 1 ./cpus apic) ] && echo same";
+    each_prints(&[1], &[(script, "same")]);
+}
