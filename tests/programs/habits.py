@@ -274,13 +274,16 @@ def stream():
 
 def stream_of_a_shared_pipe():
     """As under timeout(1), or in a subshell: another process has the pipe open, and could write it."""
-    pieces = [bytes([count % 251]) * (4096 << count % 2) for count in range(400)]
-    reader = at_home("import zlib; print(zlib.crc32(sys.stdin.buffer.read()))", stdin=subprocess.PIPE)
+    pieces = [bytes([count]) * (4096 << count % 2) for count in range(32)]
+    reads = "import zlib\nwhile data := sys.stdin.buffer.read(192 << 10): os.write(1, b'%d' % zlib.crc32(data))"
+    reader = at_home(reads, stdin=subprocess.PIPE)
     other = os.dup(reader.stdin.fileno())
-    for piece in pieces:
-        assert os.write(other, piece) == len(piece)
-    os.close(other), reader.stdin.close()
-    assert int(reader.stdout.read()) == zlib.crc32(b"".join(pieces))
+    # The pipe has room however slow its reader is.
+    fcntl.fcntl(other, fcntl.F_SETPIPE_SZ, 1 << 20)
+    for _ in range(13):
+        for piece in pieces:
+            assert os.write(other, piece) == len(piece)
+        assert int(reader.stdout.read(99)) == zlib.crc32(b"".join(pieces))
 
 
 def standard_streams():

@@ -47,6 +47,8 @@ pub(super) struct Description {
     pub(super) is_generated: bool,
     /// It writes `/dev/null`.
     pub(super) is_null: bool,
+    /// It has had the credit of a [`Stream`].
+    pub(super) has_streamed: bool,
     pub(super) is_epoll: bool,
     pub(super) is_no_terminal: bool,
     /// Its last use at home was the close of a duplicate, so another close has nothing to flush.

@@ -216,6 +216,7 @@ impl FdTable {
         (granted.credit == 0 || self.ids().is_ok()).then_some(())?;
         if granted.kind == Opened::Stream {
             self.stream = Some(Stream::new(fd, granted.credit, caller));
+            self.meet(fd).has_streamed = true;
             return Some(());
         }
         let inode = granted

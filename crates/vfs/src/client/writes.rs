@@ -22,7 +22,7 @@ const SEEK_COST: u64 = 8 << 10;
 const STREAM_WRITE_MAX: u64 = 8 << 10;
 /// What the shortest one costs. That limits the calls which wait for a deputy.
 const STREAM_COST_MIN: u64 = 4;
-/// Forwarded writes after which credit for a pipe or a terminal is asked for.
+/// Forwarded writes after which credit for a pipe or a terminal is asked for, and asked for again.
 const STREAM_MISSES_MIN: u32 = 8;
 /// Those after which home is to search for other writers of a pipe.
 const SEARCH_MISSES_MIN: u32 = 32;
@@ -203,7 +203,10 @@ impl FdTable {
         }
         let is_private = caller.isolation.if_private().is_some();
         let is_only_writer = is_private && self.meet(fd).is_only_writer;
-        let mut ask = match renewed.is_some() || is_streaming || is_only_writer {
+        // A slow reader, or another call, interrupts a stream for a moment only.
+        let resumes =
+            self.meet(fd).has_streamed && self.meet(fd).misses.is_multiple_of(STREAM_MISSES_MIN);
+        let mut ask = match renewed.is_some() || is_streaming || resumes || is_only_writer {
             true => self.renewal(fd),
             false => self.miss(fd, bytes),
         };
