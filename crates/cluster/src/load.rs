@@ -145,7 +145,12 @@ impl Load {
 
     /// Usable memory beyond that; negative if the reserve is touched.
     pub(crate) fn memory_spare(&self) -> f64 {
-        self.memory_usable() - self.memory_reserve()
+        let (usable, ample) = (self.memory_usable(), MEMORY_AMPLE * self.memory as f64);
+        match self.memory_pressure > PRESSURE_MAX && usable >= ample {
+            // Below that, none would be usable.
+            true => usable - ample,
+            false => usable - self.memory_reserve(),
+        }
     }
 
     /// Whether a process with so much `memory` leaves the node its reserve.

@@ -225,6 +225,13 @@ mod tests {
         assert!(orders(&step(&pressed, &own, &[known(node(2, 1000, 900))])).is_empty());
     }
 
+    #[test]
+    fn a_node_under_pressure_gets_only_what_leaves_its_memory_ample() {
+        let (full, own) = (node(1, 1000, 10), [process(10, 1, 90)]);
+        let sent_to = |free| orders(&step(&full, &own, &[known(of(2, (2000, free, 0, 0)))])).len();
+        assert_eq!([1050, 1100].map(sent_to), [0, 1]);
+    }
+
     /// A random node: MiB in all and free, MiB a second by which it grows.
     fn any_node() -> impl Strategy<Value = (u64, u64, u64, u8)> {
         (100u64..4000, 0u64..4000, 0u64..100, 0u8..8)
