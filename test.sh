@@ -142,6 +142,8 @@ if [ -n "$minutes" ]; then
     exec python3 tests/runner/soak.py "$target" "$minutes" "$@"
 fi
 
+# Property tests try the same cases in each run, unless SEED chooses others.
+export PROPTEST_RNG_SEED=${SEED:-1}
 rm -f target/nextest/not-run.txt
 conclude() { # STATUS, WHAT
     say "$2 $([ "$1" = 0 ] && echo passed || echo failed); $(cat target/nextest/not-run.txt 2> /dev/null || echo 'the run was cut short')"
