@@ -452,11 +452,7 @@ impl Feature for Placement {
                 ref from,
                 is_bound,
             } => self.came_home(core, pid, from, is_bound),
-            Event::Used {
-                pid,
-                used,
-                peak_bytes,
-            } => self.needs.used(pid, used, peak_bytes),
+            Event::Used { pid, used } => self.needs.used(pid, used),
             Event::Ending { pid } => _ = self.learn(core, pid),
             Event::HostLost { ref host, .. } => {
                 self.node.lose(host);

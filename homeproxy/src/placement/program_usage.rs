@@ -61,13 +61,13 @@ impl Needs {
     }
 
     /// Takes in a host's report about a body that has ended, or is about to leave.
-    pub(crate) fn used(&mut self, pid: i32, used: Spent, peak_bytes: u64) {
+    pub(crate) fn used(&mut self, pid: i32, used: Spent) {
         let run = self.run(pid);
         if run.former > 0 {
             run.former -= 1;
             return;
         }
-        run.peak_bytes = run.peak_bytes.max(peak_bytes);
+        run.peak_bytes = run.peak_bytes.max(used.counts.peak_bytes);
         self.left(pid, used, Traffic::default());
     }
 
@@ -124,6 +124,11 @@ mod tests {
 
     const PID: i32 = 7;
 
+    fn with_peak(mut used: Spent, bytes: u64) -> Spent {
+        used.counts.peak_bytes = bytes;
+        used
+    }
+
     fn second(n: u64) -> Spent {
         Spent {
             user_ns: n * 1_000_000_000,
@@ -137,10 +142,10 @@ mod tests {
         let mut needs = Needs::default();
         needs.departs(PID, second(1));
         // The process leaves a host, whose report may arrive before its image or after it.
-        needs.used(PID, Spent::default(), 300);
+        needs.used(PID, with_peak(Spent::default(), 300));
         needs.left(PID, second(2), Traffic::of_round_trips(10.0));
         needs.left(PID, second(3), Traffic::of_round_trips(5.0));
-        needs.used(PID, second(4), 200);
+        needs.used(PID, with_peak(second(4), 200));
         let run = needs.0.get(&PID).unwrap();
         assert_eq!(run.at_home_ns, 1_000_000_000);
         let away = Some(9_000_000_000);
@@ -160,9 +165,9 @@ mod tests {
         for _ in 0..2 {
             needs.executed(PID, true);
         }
-        needs.used(PID, second(5), 500);
-        needs.used(PID, second(6), 600);
-        needs.used(PID, second(1), 100);
+        needs.used(PID, with_peak(second(5), 500));
+        needs.used(PID, with_peak(second(6), 600));
+        needs.used(PID, with_peak(second(1), 100));
         let expected = Run {
             away_ns: Some(1_000_000_000),
             peak_bytes: 100,
@@ -183,7 +188,7 @@ mod tests {
         };
         for _ in 0..2 {
             needs.left(PID, much, Traffic::default());
-            needs.used(PID, much, u64::MAX);
+            needs.used(PID, with_peak(much, u64::MAX));
         }
         assert_eq!(needs.0.get(&PID).unwrap().away_ns, Some(u64::MAX));
     }

@@ -87,11 +87,7 @@ impl Tracer {
                         used,
                     },
                 );
-                self.tell(Event::Used {
-                    pid,
-                    used,
-                    peak_bytes,
-                });
+                self.tell(Event::Used { pid, used });
             }
             ToHome::BodyExited { body, wait_status } => {
                 self.ask_about_end(body.pid, Ok(wait_status))

@@ -97,7 +97,6 @@ pub(crate) enum Event {
     Used {
         pid: i32,
         used: Spent,
-        peak_bytes: u64,
     },
     /// A process is about to end; `/proc` still shows its program. At home only if it [stops](Start::stops_at_end) there.
     Ending {

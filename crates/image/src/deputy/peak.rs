@@ -3,8 +3,10 @@
 //! A kernel counts a page as resident once for each mapping. So the deputy maps a small piece of memory many times, for a moment.
 
 use sys::PAGE_BYTES;
-use sys::proc_text::{status, status_field};
+use sys::proc_text::status;
 use sys::window::{BATCH_CALLS_MAX, Call};
+
+use crate::capture::peak_memory::in_status;
 
 /// The highest peak that is shown. Its page tables take 128 MiB.
 const SHOWN_BYTES_MAX: u64 = 64 << 30;
@@ -19,10 +21,7 @@ pub fn raise(
     mut make: impl FnMut(&[Call]) -> Option<u64>,
 ) -> Option<()> {
     let status = status(pid);
-    let bytes = |name| {
-        let kibibytes = status_field(&status, name)?.split_whitespace().next()?;
-        kibibytes.parse::<u64>().ok()?.checked_mul(1024)
-    };
+    let bytes = |name| in_status(&status, name);
     let peak_bytes = peak_bytes.min(SHOWN_BYTES_MAX);
     let lacking = peak_bytes.checked_sub(bytes("VmRSS:")?)? / PAGE_BYTES;
     if lacking == 0 || peak_bytes <= bytes("VmHWM:")? {
