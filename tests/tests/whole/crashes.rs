@@ -19,11 +19,26 @@ dated_back() { find "$@" -type f ! -newermt 1971-01-01; }
 
 #[test]
 fn what_a_killed_deputy_has_not_got_is_fetched() {
+    kill_the_deputy_and_fetch("true");
+}
+
+/// strace holds the runtime's thread that has killed the container, so the other threads see the job's end first.
+#[test]
+fn a_runtime_that_is_slow_after_its_kill_dates_back_no_finished_file() {
+    kill_the_deputy_and_fetch(
+        "strace -f -p $(pgrep -P $deputy homenode-runtim) -o /dev/null -e inject=pidfd_send_signal:delay_exit=1s 2> attached &
+        await 'grep -qs attached attached'",
+    );
+}
+
+/// Runs the commands `before_kill` when the job has made its changes.
+fn kill_the_deputy_and_fetch(before_kill: &str) {
     let said = run(&format!(
         r#"{PAUSE}mkdir old; echo 1 > old/kept; echo 2 > gone; echo 3 > both; seq 50000 > long; cp long expected; echo end >> expected
         pause 'mv ready moved; cp moved ready; rm moved; ls old > /dev/null; sleep 0; kill -STOP $$
             mv old new; rm gone; echo job > both; echo end >> long; echo made > new/made; exec 3> half; echo part >&3; exec sleep 1000'
-        halt $deputy; kill -CONT $inner; await 'pgrep -f "^sleep 1000" > /dev/null'; kill -9 $deputy; kill -CONT $job
+        halt $deputy; kill -CONT $inner; await 'pgrep -f "^sleep 1000" > /dev/null'; {before_kill}
+        kill -9 $deputy; kill -CONT $job
         wait $job 2> /dev/null; echo $?; {NOTHING_LEFT}; grep -c -e --fetch said; echo home > both; ls -d old gone
         $W true 2>&1; $W --fetch 2>&1 | sed "s|$PWD/||g"; echo ${{PIPESTATUS[0]}}
         cat new/* both* half; cmp long expected; dated_back .; ls -d old gone 2> /dev/null; $W --fetch 2>&1"#

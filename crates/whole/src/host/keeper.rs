@@ -80,14 +80,13 @@ impl Keeper {
                 .files
                 .with(|state| (state.jobs > 0, state.replica.head()));
             // What a daemon holds open is finished when no job runs.
-            let killed = match has_jobs {
+            match has_jobs {
                 true => (self.being_written(None), head),
                 false => (Vec::new(), Seq::MAX),
-            };
-            // ESRCH: it has ended.
-            let _ = sys::pidfd::send_signal(self.init.as_fd(), libc::SIGKILL);
-            killed
+            }
         });
+        // Only now, so that a thread that sees a leader's end finds the open files. ESRCH: the init has ended.
+        let _ = sys::pidfd::send_signal(self.init.as_fd(), libc::SIGKILL);
     }
 
     /// Records that the init has ended. If somebody else has killed it, nobody has seen which files were open.
