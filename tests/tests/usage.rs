@@ -78,3 +78,21 @@ fn time_learns_the_peak_at_home_and_outside_the_job() {
         "{done:?}"
     );
 }
+
+/// As the host's kernel does when it is out of memory. The body is the only large process of its pid namespace.
+#[test]
+fn time_learns_the_peak_of_a_guest_that_is_killed_on_its_host_in_a_call() {
+    let script = r#"mkfifo unopened
+        command time -o figure -f %M "$0" --embedded 2 --on 2 perl -e '
+            $bytes = 1e8; $text = "x" x $bytes; open $pid, ">pid"; print $pid $$; close $pid; sysopen $never, "unopened", 0' &
+        until [ -s pid ] && grep -qs '^wait_for_partner\|^fifo_open' /proc/$(cat pid)/wchan; do sleep 0.05; done
+        kill -9 $(grep -lsE '^RssAnon:\s*(9[0-9]{4}|[0-9]{6}) ' /proc/[0-9]*/status | cut -d / -f 3); wait
+        tail -n 1 figure | awk '{ print ($1 > 97000 && $1 < 120000) ? "true" : $1 }'"#;
+    let apart = r#"exec unshare $([ $UID = 0 ] || echo --map-current-user) --pid --fork --mount-proc bash -c "$1" "$0""#;
+    let case = Case::script("bash", apart)
+        .argument(mosexec())
+        .argument(script)
+        .time_limit(30);
+    let done = homenode_tests::Running::start(&case, Way::Native).finish();
+    assert_eq!(String::from_utf8_lossy(&done.stdout), "true\n", "{done:?}");
+}

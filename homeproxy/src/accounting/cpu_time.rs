@@ -247,13 +247,20 @@ impl Accounts {
         lock(&self.of).entry(pid).or_default().is_counted = true;
     }
 
-    /// Returns the peak of process `pid` and its children, once, if home's kernel does not know it.
-    pub(crate) fn take_unshown_peak(&self, pid: i32) -> Option<u64> {
-        let mut of = lock(&self.of);
-        let account = of.get_mut(&pid)?;
+    /// Returns the peak of process `pid` and its children, if home's kernel does not know it.
+    pub(crate) fn unshown_peak(&self, pid: i32) -> Option<u64> {
+        let of = lock(&self.of);
+        let account = of.get(&pid)?;
         let peak_bytes = account.as_child().counts.peak_bytes;
-        let shown_bytes = std::mem::replace(&mut account.shown_bytes, peak_bytes);
-        (peak_bytes > shown_bytes.max(account.own.home.counts.peak_bytes)).then_some(peak_bytes)
+        let known_bytes = account.shown_bytes.max(account.own.home.counts.peak_bytes);
+        (peak_bytes > known_bytes).then_some(peak_bytes)
+    }
+
+    /// Home's kernel has been shown `peak_bytes` for process `pid`.
+    pub(crate) fn note_shown(&self, pid: i32, peak_bytes: u64) {
+        if let Some(account) = lock(&self.of).get_mut(&pid) {
+            account.shown_bytes = peak_bytes;
+        }
     }
 
     /// Whether the process stops where it asks for CPU time.

@@ -5,6 +5,8 @@
 //! its child ends is [watched](super::watched_calls), and the kernel is shown each [peak of memory](peak).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use image::deputy::peak;
 use sys::ptrace::{self, Registers};
@@ -15,7 +17,11 @@ use sys::window::Call;
 use crate::inbox::Order;
 use crate::process::kin;
 use crate::tracer::resume::Resume;
+use crate::tracer::tracee::Tracee;
 use crate::tracer::{Result, Tracer};
+
+/// Time for a lane to end the body's last call and release the mailbox.
+const MAILBOX_RETRY: Duration = Duration::from_millis(1);
 
 impl Tracer {
     /// Handles a stop of a thread by a seccomp filter.
@@ -69,31 +75,36 @@ impl Tracer {
         }
     }
 
-    /// Has a thread show the kernel the peak of deputy `pid`, and order its end with `wait_status` again. Returns whether it does.
+    /// Has the kernel shown the peak of deputy `pid`, and its end with `wait_status` ordered again. Returns whether that is under way.
     pub(super) fn show_peak(&mut self, pid: i32, wait_status: i32) -> bool {
-        let threads = self
-            .deputy(pid)
-            .map(|deputy| self.job.deputies.threads_of(deputy));
-        let idle = threads
-            .into_iter()
-            .flatten()
-            .find(|thread| !thread.is_in_call());
-        let Some(thread) = idle.filter(|_| self.processes.recall(pid).is_none()) else {
+        let Some(peak_bytes) = self.job.accounts.unshown_peak(pid) else {
             return false;
         };
-        let Some(peak_bytes) = self.job.accounts.take_unshown_peak(pid) else {
+        let tracee = self.tracees.get(&pid);
+        let can_call = |tracee: &&Tracee| !tracee.stopped && self.processes.recall(pid).is_none();
+        let Some(thread) = tracee
+            .filter(can_call)
+            .and_then(|tracee| tracee.thread.clone())
+        else {
             return false;
         };
-        let inbox = Arc::clone(&self.job.inbox);
+        if thread.is_in_call() {
+            self.interrupt(pid, thread.request.load(Ordering::SeqCst));
+        }
+        let (inbox, accounts) = (Arc::clone(&self.job.inbox), Arc::clone(&self.job.accounts));
         let show = move || {
-            if let Some(mut mailbox) = thread.mailbox.try_lock() {
-                peak::raise(pid, peak_bytes, |calls: &[Call]| {
-                    mailbox.post(calls);
-                    mailbox.wait(None);
-                    // The first result tells if the batch has not been made.
-                    let result = |index| u64::try_from(mailbox.result(index)).ok();
-                    result(0).and(result(calls.len() - 1))
-                });
+            match thread.mailbox.try_lock().filter(|_| !thread.is_in_call()) {
+                Some(mut mailbox) => {
+                    peak::raise(pid, peak_bytes, |calls: &[Call]| {
+                        mailbox.post(calls);
+                        mailbox.wait(None);
+                        // The first result tells if the batch has not been made.
+                        let result = |index| u64::try_from(mailbox.result(index)).ok();
+                        result(0).and(result(calls.len() - 1))
+                    });
+                    accounts.note_shown(pid, peak_bytes);
+                }
+                None => std::thread::sleep(MAILBOX_RETRY),
             }
             inbox.order(Order::End { pid, wait_status });
         };
