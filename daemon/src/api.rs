@@ -198,6 +198,9 @@ fn serve(daemon: &Arc<Daemon>, mut stream: UnixStream, end: &End) -> anyhow::Res
             }
         }
         Ok(Request::Hold) => holders::serve(daemon, &mut stream),
+        Ok(Request::Share { awaited, linger }) => {
+            holders::share(daemon, &mut stream, awaited, linger)
+        }
         Ok(request) => {
             let ends = matches!(request, Request::Leave | Request::Stop);
             let reply = answer(daemon, request, peer.uid());
@@ -411,7 +414,9 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
             Ok(Reply::Done)
         }
         Request::Stop => Ok(Reply::Done),
-        Request::Start { .. } | Request::Hold => bail!("this is answered elsewhere"),
+        Request::Start { .. } | Request::Hold | Request::Share { .. } => {
+            bail!("this is answered elsewhere")
+        }
     }
 }
 

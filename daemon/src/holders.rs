@@ -1,18 +1,22 @@
 //! The daemon of a job's own cluster lasts as long as a job of mosexec, or a mosexec that is starting one, holds a
-//! connection to it.
+//! connection to it. One with ssh hosts may linger for the next job.
 
 use std::io::Read;
 use std::os::unix::net::UnixStream;
 use std::sync::{Condvar, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use node::api::daemon::Reply;
+use node::api::job_daemon::Awaited;
 use sys::thread::lock;
 
+use crate::ssh::home::needed;
 use crate::{Daemon, Purpose, api};
 
 /// Longest time until somebody first holds the daemon.
 const HELD_WITHIN: Duration = Duration::from_secs(10);
+/// Interval at which a daemon that lingers checks whether that is still of use.
+const LINGER_CHECK: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(crate) struct Holders {
@@ -25,6 +29,8 @@ struct Count {
     now: u32,
     /// Whether there was one.
     were_there: bool,
+    /// When the last one has gone.
+    released: Option<Instant>,
     /// Set when the daemon ends.
     is_over: bool,
 }
@@ -34,7 +40,8 @@ struct Held<'a>(&'a Holders);
 
 impl Drop for Held<'_> {
     fn drop(&mut self) {
-        lock(&self.0.count).now -= 1;
+        let mut count = lock(&self.0.count);
+        (count.now, count.released) = (count.now - 1, Some(Instant::now()));
         self.0.changed.notify_all();
     }
 }
@@ -48,14 +55,32 @@ impl Holders {
         })
     }
 
-    /// Waits until nobody holds the daemon any more. From then on nobody can.
-    pub(crate) fn await_none(&self) {
+    /// The first holder is the job that has started the daemon.
+    fn hold_again(&self) -> Option<Held<'_>> {
+        let were_there = lock(&self.count).were_there;
+        were_there.then(|| self.hold())?
+    }
+
+    pub(crate) fn are_there(&self) -> bool {
+        lock(&self.count).now > 0
+    }
+
+    /// Waits until nobody holds the daemon any more, nor `lingers` is true of the time since. From then on nobody can hold it.
+    pub(crate) fn await_none(&self, lingers: impl Fn(Duration) -> bool) {
         let first = self
             .changed
             .wait_timeout_while(lock(&self.count), HELD_WITHIN, |count| !count.were_there);
-        let (count, _) = first.unwrap_or_else(PoisonError::into_inner);
-        let last = self.changed.wait_while(count, |count| count.now > 0);
-        last.unwrap_or_else(PoisonError::into_inner).is_over = true;
+        let (mut count, _) = first.unwrap_or_else(PoisonError::into_inner);
+        loop {
+            let last = self.changed.wait_while(count, |count| count.now > 0);
+            count = last.unwrap_or_else(PoisonError::into_inner);
+            if !lingers(count.released.map_or(Duration::MAX, |at| at.elapsed())) {
+                count.is_over = true;
+                return;
+            }
+            let next = self.changed.wait_timeout(count, LINGER_CHECK);
+            (count, _) = next.unwrap_or_else(PoisonError::into_inner);
+        }
     }
 }
 
@@ -75,6 +100,27 @@ pub(crate) fn serve(daemon: &Daemon, stream: &mut UnixStream) -> anyhow::Result<
             return api::tell(stream, anyhow::Ok(Reply::Done));
         }
     };
+    answer_and_stay(stream, reply)
+}
+
+/// Answers [`Request::Share`](node::api::daemon::Request::Share), and keeps the daemon running as [`serve`] does.
+pub(crate) fn share(
+    daemon: &Daemon,
+    stream: &mut UnixStream,
+    awaited: Awaited,
+    linger: Duration,
+) -> anyhow::Result<()> {
+    let (Purpose::SshHome(hosts), Some(_held)) = (&daemon.purpose, daemon.holders.hold_again())
+    else {
+        return api::tell(stream, Err("it has no logins to share"));
+    };
+    match hosts.share(needed(awaited, &daemon.config), linger) {
+        Ok(warnings) => answer_and_stay(stream, Ok(Reply::Held(warnings))),
+        Err(why) => api::tell(stream, Err(why)),
+    }
+}
+
+fn answer_and_stay(stream: &mut UnixStream, reply: anyhow::Result<Reply>) -> anyhow::Result<()> {
     api::tell(stream, reply)?;
     stream.set_read_timeout(None)?;
     // The client sends nothing more: this is its end.

@@ -1,4 +1,4 @@
-//! The cluster of `mosexec --ssh`: a star of ssh connections, which lasts as long as its job.
+//! The cluster of `mosexec --ssh`: a star of ssh connections, which lasts as long as its job, or lingers for the next one.
 //!
 //! mosexec starts a daemon at home (`home.rs`), which runs ssh for each host (`command.rs`, `connect.rs`). A shell script there
 //! (`start.sh`) fetches the programs unless it has them (`bundle.rs`), and starts the host's daemon (`host.rs`). A tunnel

@@ -75,6 +75,7 @@ Environment:
 #[command(name = "mosexec", version, long_about = None)]
 #[command(after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{STATUS_AND_ENVIRONMENT}"))]
 #[command(group = clap::ArgGroup::new("checkpoint_when").multiple(true))]
+#[command(group = clap::ArgGroup::new("lingering").args(["jobs", "whole"]).multiple(true))]
 pub(crate) struct Args {
     /// Spread builds and pools over all cores, or N
     #[arg(short, long, value_name = "N", require_equals = true, conflicts_with_all = ["home", "restart"])]
@@ -83,8 +84,8 @@ pub(crate) struct Args {
     /// Run the whole job on one host, with your files
     #[arg(long, conflicts_with_all = NOT_FOR_WHOLE, help_heading = WHERE)]
     pub(crate) whole: bool,
-    /// How long the container of --whole waits for the next job, such as 0, 90s or 2h [default: 10m]
-    #[arg(long, value_name = "TIME", requires = "whole", value_parser = node::linger::parse)]
+    /// How long the ssh login of -j, or the container of --whole, waits for the next job, such as 0, 90s or 2h [default: 10m]
+    #[arg(long, value_name = "TIME", requires = "lingering", value_parser = node::linger::parse)]
     #[arg(help_heading = WHERE, hide_short_help = true)]
     pub(crate) linger: Option<std::time::Duration>,
     /// Get the changes of files that the host of --whole has kept after a failure

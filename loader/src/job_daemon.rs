@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
-use node::api::job_daemon::{Awaited, Held, hold, over_ssh, start};
+use node::api::job_daemon::{Awaited, Held, hold, start};
 use node::api::slurm;
+use node::api::ssh_login::Login;
 
 use crate::args::Args;
 use crate::proxy::programs;
@@ -35,7 +36,21 @@ pub(crate) fn join(args: &Args) -> anyhow::Result<Option<Held>> {
     if hosts.is_empty() {
         return Ok(None);
     }
-    let held = over_ssh(&programs()?, awaited, args.shows_progress(), &hosts)?;
+    let login = Login {
+        programs: &programs()?,
+        hosts: &hosts,
+        awaited,
+        shows_progress: args.shows_progress(),
+    };
+    let held = match args.jobs {
+        // The daemon reports what is wrong with the configuration.
+        Some(_) => login.shared(
+            args.linger
+                .or_else(|| node::linger::of_user().ok())
+                .unwrap_or_default(),
+        )?,
+        None => login.private()?,
+    };
     held.warnings
         .iter()
         .for_each(|warning| eprintln!("mosexec: {warning}"));

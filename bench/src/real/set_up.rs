@@ -209,6 +209,8 @@ fn in_census(
     options: Option<&str>,
 ) -> Result<Command> {
     add_script(&mut command, rack, job, way, UNDER_MOSEXEC)?;
+    // The repeated run finds the login of the first one, and leaves none to the next job.
+    let linger = if way == Way::First { "20s" } else { "0" };
     let host = match job.defines("has_threads") {
         true => format!("--ssh {}", server::NAME),
         false => String::new(),
@@ -216,7 +218,10 @@ fn in_census(
     command
         .env(
             "OPTIONS",
-            format!("-j {host} {}", options.unwrap_or_default()),
+            format!(
+                "-j --linger {linger} {host} {}",
+                options.unwrap_or_default()
+            ),
         )
         .env("HOMENODE_SSH_HOSTS", server::NAME);
     Ok(command)
@@ -254,7 +259,10 @@ fn at_width(
         )
         .env(
             "OPTIONS",
-            format!("--ssh {} -j --spare-home {options}", server::NAME),
+            format!(
+                "--ssh {} -j --linger 0 --spare-home {options}",
+                server::NAME
+            ),
         );
     Ok(command)
 }

@@ -1,7 +1,8 @@
 //! The user's ssh hosts, which stand for a cluster where there is none.
 
 use node::api::daemon::JOB_DAEMON;
-use node::api::job_daemon::{self, Awaited, Held};
+use node::api::job_daemon::{Awaited, Held};
+use node::api::ssh_login::Login;
 
 use super::args::{Cli, Verb};
 
@@ -25,7 +26,13 @@ pub(super) fn connect(cli: &Cli) -> anyhow::Result<Option<Held>> {
     } else {
         Awaited::All
     };
-    let held = job_daemon::over_ssh(&programs, awaited, false, &hosts)?;
+    let login = Login {
+        programs: &programs,
+        hosts: &hosts,
+        awaited,
+        shows_progress: false,
+    };
+    let held = login.private()?;
     sys::exec::set_variables(&[(JOB_DAEMON, &held.name)]);
     if !matches!(cli.command, Verb::Doctor) {
         held.warnings

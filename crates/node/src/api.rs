@@ -12,3 +12,4 @@ pub mod relay;
 pub mod scheduling;
 pub mod server;
 pub mod slurm;
+pub mod ssh_login;

@@ -7,6 +7,7 @@
 //! | `api/job.rs` | requests of tools and the daemon to a job |
 //! | `api/lanes.rs` | lanes by the port of the node daemon |
 //! | `api/slurm.rs` | the daemon of a Slurm job |
+//! | `api/ssh_login.rs` | the logins of a job, which later jobs may share |
 //! | `api/server.rs` | a thread for each connection, within bounds |
 //! | `api/paths.rs` | directories and sockets |
 //! | `config_file.rs` | reading the configuration, and its allowances for confined jobs |

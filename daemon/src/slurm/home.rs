@@ -73,7 +73,7 @@ pub fn run() -> anyhow::Result<()> {
             is_home_allocated: home.is_some(),
         }),
         needed: Some(Box::new(|daemon| {
-            daemon.holders.await_none();
+            daemon.holders.await_none(|_| false);
             if let Purpose::Slurm(JobCluster {
                 step: Some(step), ..
             }) = &daemon.purpose

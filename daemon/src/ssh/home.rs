@@ -1,6 +1,7 @@
-//! The daemon at home of a job with `--ssh`. It has a thread for each host.
+//! The daemon at home of jobs with ssh hosts. It has a thread for each host.
 
 mod last_login;
+mod lingering;
 mod link;
 mod login;
 mod waiting;
@@ -30,6 +31,7 @@ use crate::network::peers;
 use crate::ssh::home::last_login::{LastLogin, LastLogins};
 use crate::state::State;
 use crate::{Daemon, Purpose, api};
+pub(crate) use waiting::needed;
 
 const HOSTS_MAX: usize = 256;
 /// Most hosts that are connected at once. The sshd of a jump host drops connections while ten are logging in.
@@ -54,6 +56,10 @@ pub(crate) struct Hosts {
     began: Instant,
     /// When the job has said that it needs the deferred hosts.
     demanded: OnceLock<Instant>,
+    /// For how long the logins wait for the next job; `None`: they serve no other.
+    linger: Mutex<Option<Duration>>,
+    /// Whether the first job has got its hosts, and the daemon has left its terminal.
+    is_detached: AtomicBool,
     is_over: AtomicBool,
     /// Notified when the status of one changes.
     changed: (Mutex<()>, Condvar),
@@ -64,6 +70,8 @@ pub(crate) struct Hosts {
 
 struct Host {
     name: String,
+    /// Its place in the user's list.
+    index: usize,
     last: Option<LastLogin>,
     /// The job starts only when it is up or has failed.
     is_awaited: bool,
@@ -76,6 +84,8 @@ struct Host {
     status: Mutex<Status>,
     /// Whether its login looks as if it will succeed, although the last one has failed.
     is_promising: AtomicBool,
+    /// Whether it is down, and this daemon does not try it again.
+    is_given_up: AtomicBool,
     /// The tunnel of its present link.
     tunnel: Mutex<Option<Arc<Tunnel>>>,
     end: Notify,
@@ -113,6 +123,7 @@ pub(super) fn run(job: &SshJob) -> anyhow::Result<()> {
         if all.iter().all(|host| host.name != *name) {
             all.push(Host {
                 name: name.clone(),
+                index: all.len(),
                 last: last_logins.get(name),
                 is_awaited: true,
                 needs_no_warning: false.into(),
@@ -120,6 +131,7 @@ pub(super) fn run(job: &SshJob) -> anyhow::Result<()> {
                 approval: Mutex::default(),
                 status: Mutex::default(),
                 is_promising: true.into(),
+                is_given_up: false.into(),
                 tunnel: Mutex::default(),
                 end: Notify::new(),
             });
@@ -152,16 +164,12 @@ pub(super) fn run(job: &SshJob) -> anyhow::Result<()> {
         api::Listener::abstract_name(&job.socket).context("listen for tools")?,
         listen_on_loopback()?,
     );
-    let awaited = match job.awaited {
-        // The features of all processors have to be known first.
-        Awaited::Unknown if config.processor.is_some() => Awaited::Reachable,
-        awaited => awaited,
-    };
+    let awaited = waiting::needed(job.awaited, &config);
     let has_terminal = terminal().is_some();
-    for (index, host) in all.iter_mut().enumerate() {
+    for host in &mut all {
         host.is_awaited = waiting::is_awaited(
             awaited,
-            index,
+            host.index,
             host.last.as_ref(),
             has_terminal || has_askpass(),
         );
@@ -179,12 +187,17 @@ pub(super) fn run(job: &SshJob) -> anyhow::Result<()> {
         last_logins,
         began: Instant::now(),
         demanded: OnceLock::new(),
+        linger: job.linger.into(),
+        is_detached: false.into(),
         is_over: false.into(),
         changed: Default::default(),
         exit: exit.local_addr()?,
         bundle: OnceLock::new(),
     };
     let daemon = Daemon::new(config, state, founder, None, Purpose::SshHome(hosts))?;
+    if job.linger.is_some() {
+        node::linger::leave_removable_directory();
+    }
     sys::process::discard(2..3).context("close standard error")?;
     daemon.spawn("connect", |daemon| hosts_of(daemon).connect(daemon))?;
     let mut load = OwnLoad::new(&daemon);
@@ -200,8 +213,8 @@ pub(super) fn run(job: &SshJob) -> anyhow::Result<()> {
     let (end, ended) = mpsc::channel();
     let ends = end.clone();
     daemon.spawn("needed", move |daemon| {
-        daemon.holders.await_none();
         let hosts = hosts_of(daemon);
+        daemon.holders.await_none(|idle| hosts.lingers(idle));
         hosts.await_returns();
         program_profiles::keep(daemon);
         if !hosts.end(END_TIMEOUT) {
@@ -289,8 +302,15 @@ impl Hosts {
                     served.map_or_else(|why| format!("{why:#}"), |()| "the job is over".to_owned()),
                 ),
             );
-            if !is_down || self.wait(LOGIN_EVERY, || self.is_over.load(SeqCst)) {
-                return;
+            let is_over = || self.is_over.load(SeqCst);
+            if !is_down || self.wait(LOGIN_EVERY, is_over) {
+                return host.is_given_up.store(true, SeqCst);
+            }
+            // A daemon that lingers leaves the host alone.
+            while !daemon.holders.are_there() {
+                if self.wait(LOOK_EVERY, is_over) {
+                    return;
+                }
             }
         }
     }
@@ -323,6 +343,7 @@ impl Hosts {
     fn connect(&self, daemon: &Arc<Daemon>) {
         for (index, host) in self.all.iter().enumerate() {
             if matches!(*lock(&host.status), Status::Down(_)) {
+                host.is_given_up.store(true, SeqCst);
                 continue;
             }
             if host.is_deferred() {

@@ -74,7 +74,7 @@ fn campaign_of_cargo_and_a_pool_over_a_bad_link() {
 
 /// Returns the outputs of the build and of the pool, and prints how soon they have gone on after each outage.
 fn run_with_outages(site: &Site) -> [String; 2] {
-    let mut cargo = site.spawn(1, &build("mosexec --ssh h2 -j2 --spare-home"));
+    let mut cargo = site.spawn(1, &build("mosexec --linger 0 --ssh h2 -j2 --spare-home"));
     let pool = site.spawn(1, "mosexec --ssh h2 --lock python3 pool.py 2> pool");
     let count = |name, text| {
         std::fs::read_to_string(site.path(name))

@@ -4,6 +4,7 @@
 mod bad_link;
 mod configurations;
 mod housekeeping;
+mod lingering;
 mod lists;
 mod outages;
 mod site;
@@ -314,7 +315,7 @@ fn listed_hosts_serve_a_job_and_it_can_do_without_them() {
     let alone: u32 = site.sh(1, "mosctl cores").trim().parse().unwrap();
     let both = site.sh(
         1,
-        "export HOMENODE_SSH_HOSTS=h2; all=$(mosctl cores); echo $all; until mosexec -j nproc | grep -x $all; do :; done",
+        "export HOMENODE_SSH_HOSTS=h2; all=$(mosctl cores); echo $all; until mosexec -j --linger 0 nproc | grep -x $all; do :; done",
     );
     assert_eq!(both, format!("{0}\n{0}\n", 2 * alone));
     let configured = "mkdir -p upper/homenode; printf '\\xef\\xbb\\xbfssh = [\"h2\"]\\r\\n' > upper/homenode/mosd.toml; \

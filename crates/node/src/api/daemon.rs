@@ -157,6 +157,13 @@ pub enum Request {
     /// Wait until the nodes of a job's own cluster are there, and go on as long as this connection lasts. Other daemons do so
     /// anyway.
     Hold,
+    /// Hold the ssh logins of an earlier job. Refused unless the `awaited` hosts are up.
+    Share {
+        /// The hosts that the job cannot start without.
+        awaited: job_daemon::Awaited,
+        /// For how long the logins wait for the next job from now on.
+        linger: Duration,
+    },
 }
 
 /// The daemon's reply.

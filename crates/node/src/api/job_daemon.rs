@@ -1,13 +1,13 @@
 //! The daemon of a cluster that a job makes for itself, with `mosexec --slurm` or `--ssh`. Its socket has an abstract
-//! name, so that it leaves nothing behind. It runs as long as somebody holds it.
+//! name, so that it leaves nothing behind. It runs as long as somebody holds it, or it [lingers](super::ssh_login).
 
 use std::ffi::CString;
-use std::hash::{BuildHasher, RandomState};
 use std::io::{ErrorKind, PipeWriter, Read};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use nix::sys::socket::{UnixAddr, getsockopt, sockopt::PeerCredentials};
@@ -36,7 +36,7 @@ pub fn connect(name: &str) -> anyhow::Result<Option<Client>> {
     Ok(Some(Client(stream)))
 }
 
-/// Beginning of the socket's name under `--ssh`. Random digits follow.
+/// Beginning of the socket's name under `--ssh`. Digits follow.
 pub const SSH: &str = "homenode-ssh-";
 
 /// Keeps a job's daemon running until it is dropped.
@@ -57,7 +57,16 @@ pub fn hold(name: &str) -> anyhow::Result<Option<Held>> {
     let Some(client) = connect(name)? else {
         return Ok(None);
     };
-    match client.ask_and_listen(&Request::Hold) {
+    hold_by(client, name, &Request::Hold)
+}
+
+/// Holds the daemon of this `name` by a `request`.
+pub(super) fn hold_by(
+    client: Client,
+    name: &str,
+    request: &Request,
+) -> anyhow::Result<Option<Held>> {
+    match client.ask_and_listen(request) {
         Ok((reply, reader)) => Ok(Some(Held {
             name: name.to_owned(),
             warnings: if let Reply::Held(warnings) = reply {
@@ -99,33 +108,8 @@ pub struct SshJob {
     pub awaited: Awaited,
     /// Whether a long wait for them is shown on the terminal.
     pub shows_progress: bool,
-}
-
-/// Makes a cluster of these `hosts`, with the daemon among the `programs`. To be called before there are threads.
-///
-/// # Errors
-/// The daemon does not start, or a host fails that has to work.
-pub fn over_ssh(
-    programs: &Path,
-    awaited: Awaited,
-    shows_progress: bool,
-    hosts: &[String],
-) -> anyhow::Result<Held> {
-    let socket = format!(
-        "{SSH}{:016x}",
-        RandomState::new().hash_one(std::process::id())
-    );
-    let job = SshJob {
-        socket,
-        hosts: hosts.to_vec(),
-        awaited,
-        shows_progress,
-    };
-    start(
-        programs,
-        &["--ssh-job", "home", &serde_json::to_string(&job)?],
-    )?;
-    hold(&job.socket)?.context("the daemon that runs ssh has ended")
+    /// For how long its logins wait for the next job; `None`: they serve no other.
+    pub linger: Option<Duration>,
 }
 
 /// Starts the daemon, which is no child of the command's, and waits until it listens.

@@ -2,42 +2,25 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use node::api::daemon::{Client, Node, Status};
 use node::api::job::HOME_NODE;
-use node::api::job_daemon::{self, Awaited, Held};
+use node::api::job_daemon::{Awaited, Held};
+use node::api::ssh_login::Login;
+use node::linger;
 use protocol::transport::key_bytes::{random_bytes, to_hex};
-use sys::proc_text;
 
 use super::Options;
 use crate::deputy::{DEPUTY, Setup, Way};
 use crate::local;
 use crate::requests::{self, Request};
 use crate::view::View;
-
-/// The variables that decide which machine a host's name means.
-const VARIABLES: [&str; 5] = [
-    "HOME",
-    "HOMENODE_SSH",
-    "HOMENODE_SOCKET",
-    "HOMENODE_CACHE",
-    "XDG_CONFIG_HOME",
-];
-/// The lines of `/proc/self/status` that decide what a process may do with files.
-const RIGHTS: [&str; 6] = [
-    "Uid:",
-    "Gid:",
-    "Groups:",
-    "CapEff:",
-    "NoNewPrivs:",
-    "Seccomp_filters:",
-];
 
 /// Most containers on one host that later jobs can find, each with another view of the files.
 const NAMES: u32 = 8;
@@ -164,13 +147,15 @@ fn on_members(options: &Options, status: &Status, hosts: &[String]) -> anyhow::R
 
 fn log_in(options: &Options, hosts: &[String]) -> anyhow::Result<UnixStream> {
     let log_in = || {
-        leave_removable_directory();
-        let held = job_daemon::over_ssh(
-            &options.programs,
-            Awaited::Named,
-            options.shows_progress,
+        linger::leave_removable_directory();
+        let login = Login {
+            programs: &options.programs,
             hosts,
-        )?;
+            awaited: Awaited::Named,
+            shows_progress: options.shows_progress,
+        };
+        // The deputy holds it for as long as the container lingers.
+        let held = login.shared(Duration::ZERO)?;
         held.warnings
             .iter()
             .for_each(|warning| eprintln!("mosexec: {warning}"));
@@ -199,24 +184,6 @@ fn log_in(options: &Options, hosts: &[String]) -> anyhow::Result<UnixStream> {
     })
 }
 
-/// The login outlasts the job, and must not keep a disk from being unmounted. Otherwise it stays: `HOMENODE_SSH` may have relative paths.
-fn leave_removable_directory() {
-    let device = |path: &Path| std::fs::metadata(path).ok().map(|meta| meta.dev());
-    let here = device(".".as_ref());
-    let has_relative_path = std::env::var("HOMENODE_SSH").is_ok_and(|words| {
-        words
-            .split_whitespace()
-            .any(|word| !word.starts_with('/') && Path::new(word).exists())
-    });
-    if here != device("/".as_ref())
-        && here != std::env::var_os("HOME").and_then(|home| device(home.as_ref()))
-        && !has_relative_path
-    {
-        // After a failure the disk is only busy.
-        let _ = std::env::set_current_dir("/");
-    }
-}
-
 fn first_that_serves(
     hosts: &[String],
     start: impl Fn(&str) -> anyhow::Result<UnixStream>,
@@ -235,18 +202,8 @@ fn first_that_serves(
     bail!(refusals.join("\nmosexec: "))
 }
 
-fn inode(path: &Path) -> Option<(u64, u64)> {
-    let meta = std::fs::metadata(path).ok()?;
-    Some((meta.dev(), meta.ino()))
-}
-
 /// Returns the names that the socket for a host may have. Jobs share a container only if they run the same programs with the same rights.
 fn names(options: &Options, host: &str, way: &str) -> anyhow::Result<Vec<String>> {
-    let files = [
-        "/proc/self/exe".into(),
-        options.programs.join("homenode-runtime"),
-        options.programs.join("mosd"),
-    ];
     // A grant belongs to a file, not to its name. The devices are the container's own.
     let grants = options.confined.as_ref().map(|confined| {
         let of_files = confined
@@ -254,40 +211,11 @@ fn names(options: &Options, host: &str, way: &str) -> anyhow::Result<Vec<String>
             .iter()
             .map(|(path, right)| (Path::new(path), right));
         let of_files = of_files.filter(|(path, _)| !path.starts_with("/dev"));
-        let inodes = of_files.map(|(path, right)| (inode(path), right));
+        let inodes = of_files.map(|(path, right)| (linger::inode(path), right));
         (Vec::from_iter(inodes), confined.net, std::env::temp_dir())
     });
-    let programs = files.map(|path| {
-        std::fs::metadata(path)
-            .ok()
-            .map(|meta| (meta.dev(), meta.ino(), meta.ctime(), meta.ctime_nsec()))
-    });
-    let views = [
-        "/",
-        "/proc/self/ns/user",
-        "/proc/self/ns/pid",
-        "/proc/self/ns/uts",
-    ]
-    .map(|path| inode(path.as_ref()));
-    let status = proc_text::read("/proc/self/status").context("read /proc/self/status")?;
-    let rights = RIGHTS.map(|field| proc_text::status_field(&status, field));
-    let limits = Vec::from_iter(
-        (0..sys::limits::KINDS).map(|kind| sys::limits::get(0, kind).ok().map(|limit| limit.hard)),
-    );
-    let all = format!(
-        "{:?}",
-        (
-            host,
-            way,
-            programs,
-            views,
-            rights,
-            limits,
-            grants,
-            options.timeout_s,
-            VARIABLES.map(std::env::var_os)
-        )
-    );
+    let surroundings = linger::surroundings(&options.programs)?;
+    let all = format!("{:?}", (host, way, surroundings, grants, options.timeout_s));
     let digest = blake3::hash(all.as_bytes()).to_hex();
     Ok((0..NAMES)
         .map(|number| format!("{}-{number}", &digest[..32]))

@@ -14,10 +14,20 @@ use sys::thread::lock;
 
 use super::last_login::LastLogin;
 use super::{Host, Hosts, LOOK_EVERY, Status};
+use crate::config::Config;
 use crate::ssh::prompts::terminal;
 
 /// Time that a host which has failed gets to show that it is back, even if the job is over sooner.
 const RETURN_WITHIN: Duration = Duration::from_secs(5);
+
+/// Returns the hosts that a job waits for if it has `asked` for these.
+pub(crate) fn needed(asked: Awaited, config: &Config) -> Awaited {
+    match asked {
+        // The features of all processors have to be known first.
+        Awaited::Unknown if config.processor.is_some() => Awaited::Reachable,
+        asked => asked,
+    }
+}
 
 /// Whether a job waits for the host with this `index` and `last` login.
 pub(super) fn is_awaited(
@@ -71,7 +81,7 @@ impl Host {
         matches!(*lock(&self.status), Status::Deferred)
     }
 
-    fn is_logging_in(&self) -> bool {
+    pub(super) fn is_logging_in(&self) -> bool {
         matches!(*lock(&self.status), Status::Connecting | Status::Slow)
     }
 
@@ -122,14 +132,17 @@ impl Hosts {
         if nix::unistd::setsid().is_err() {
             return Ok(Vec::new());
         }
-        Ok(self
-            .all
-            .iter()
-            .filter_map(|host| {
-                host.failure()
-                    .inspect(|_| host.needs_no_warning.store(true, Relaxed))
-            })
-            .collect())
+        self.is_detached.store(true, Relaxed);
+        Ok(self.warnings())
+    }
+
+    /// Returns a line for each host that has failed, for a job that starts.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let told = |host: &Host| {
+            host.failure()
+                .inspect(|_| host.needs_no_warning.store(true, Relaxed))
+        };
+        self.all.iter().filter_map(told).collect()
     }
 
     /// Waits a little for the hosts that have failed the last time. Otherwise short jobs would never count them again.
