@@ -13,6 +13,7 @@
 
 use image::interrupted_calls::{self, Shortened};
 use sys::errno::{ERESTARTNOHAND, ERESTARTNOINTR, RESTARTS};
+use syscalls::interruption::{Interruption, Partial};
 
 /// How a call may continue after it has transferred some bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -235,11 +236,17 @@ impl Continuation {
         }
     }
 
-    /// Whether a read with this `result` is made again, up to its low-water mark. `is_cut_at_home`: a stop of the deputy has
-    /// ended it below that mark.
-    pub(super) fn lacks_low_water(&self, result: i64, is_cut_at_home: bool) -> bool {
+    /// Whether a read with this `result` is made again: up to its low-water mark, or to the end of what a device generates.
+    /// The registers of a thread on a host do not show either. `is_cut_at_home`: a stop of the deputy has ended it below that mark.
+    pub(super) fn reads_on(&self, result: i64, is_cut_at_home: bool) -> bool {
         match RESTARTS.contains(&result) {
-            true => matches!(self.progress, Progress::BelowLowWater(_)),
+            true => match self.progress {
+                Progress::Partial(_) => matches!(
+                    Interruption::of(self.nr).partial,
+                    Some(Partial::DeviceBuffer | Partial::DeviceVectors)
+                ),
+                progress => matches!(progress, Progress::BelowLowWater(_)),
+            },
             false => result > 0 && is_cut_at_home,
         }
     }

@@ -100,7 +100,7 @@ impl Resumed {
         let mut whole = self.continuation.whole(result);
         let is_cut_at_home = worker.take_is_below_low_water();
         // The stop lets a signal come first, which ends the read.
-        if self.continuation.lacks_low_water(result, is_cut_at_home)
+        if self.continuation.reads_on(result, is_cut_at_home)
             && (thread.process.is_leaving() || worker.supervisor.inbox.stop_behind_call(thread))
         {
             let rest = Unfinished::transfer(self.notified.nr as u32, whole as u64);

@@ -185,8 +185,17 @@ fn a_call_that_was_cut_by_a_move_has_one_result() {
 #[test]
 fn a_read_is_made_again_until_it_has_its_low_water_mark() {
     let fresh = Continuation::resumed(0, Progress::Fresh);
-    assert!(fresh.lacks_low_water(3, true));
-    assert!(!fresh.lacks_low_water(3, false) && !fresh.lacks_low_water(ERESTARTSYS, true));
+    assert!(fresh.reads_on(3, true));
+    assert!(!fresh.reads_on(3, false) && !fresh.reads_on(ERESTARTSYS, true));
     let below = Continuation::resumed(0, Progress::BelowLowWater(3));
-    assert!(below.lacks_low_water(ERESTARTSYS, false) && !below.lacks_low_water(0, true));
+    assert!(below.reads_on(ERESTARTSYS, false) && !below.reads_on(0, true));
+}
+
+#[test]
+fn the_rest_of_a_read_of_a_device_outlasts_another_stop() {
+    let rest_of = |nr: i64| Continuation::resumed(nr as u32, Progress::Partial(3));
+    for nr in [libc::SYS_read, libc::SYS_readv, libc::SYS_pread64] {
+        assert!(rest_of(nr).reads_on(ERESTARTNOINTR, false) && !rest_of(nr).reads_on(5, false));
+    }
+    assert!(!rest_of(libc::SYS_write).reads_on(ERESTARTNOINTR, false));
 }
