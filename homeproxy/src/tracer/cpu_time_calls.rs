@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use image::deputy::peak;
 use sys::ptrace::{self, Registers};
@@ -18,7 +18,7 @@ use crate::inbox::Order;
 use crate::process::kin;
 use crate::tracer::resume::Resume;
 use crate::tracer::tracee::Tracee;
-use crate::tracer::{Result, Tracer};
+use crate::tracer::{Result, Step, Tracer};
 
 /// Time for a lane to end the body's last call and release the mailbox.
 const MAILBOX_RETRY: Duration = Duration::from_millis(1);
@@ -91,20 +91,24 @@ impl Tracer {
         if thread.is_in_call() {
             self.interrupt(pid, thread.request.load(Ordering::SeqCst));
         }
+        let is_in_use = thread.is_in_call() || thread.mailbox.try_lock().is_none();
+        if is_in_use {
+            let again = Step::of(pid, move |tracer| tracer.end(pid, wait_status));
+            self.agenda.surely_at(Instant::now() + MAILBOX_RETRY, again);
+            return true;
+        }
         let (inbox, accounts) = (Arc::clone(&self.job.inbox), Arc::clone(&self.job.accounts));
         let show = move || {
-            match thread.mailbox.try_lock().filter(|_| !thread.is_in_call()) {
-                Some(mut mailbox) => {
-                    peak::raise(pid, peak_bytes, |calls: &[Call]| {
-                        mailbox.post(calls);
-                        mailbox.wait(None);
-                        // The first result tells if the batch has not been made.
-                        let result = |index| u64::try_from(mailbox.result(index)).ok();
-                        result(0).and(result(calls.len() - 1))
-                    });
-                    accounts.note_shown(pid, peak_bytes);
-                }
-                None => std::thread::sleep(MAILBOX_RETRY),
+            // If a lane has been faster, the end is only ordered again.
+            if let Some(mut mailbox) = thread.mailbox.try_lock().filter(|_| !thread.is_in_call()) {
+                peak::raise(pid, peak_bytes, |calls: &[Call]| {
+                    mailbox.post(calls);
+                    mailbox.wait(None);
+                    // The first result tells if the batch has not been made.
+                    let result = |index| u64::try_from(mailbox.result(index)).ok();
+                    result(0).and(result(calls.len() - 1))
+                });
+                accounts.note_shown(pid, peak_bytes);
             }
             inbox.order(Order::End { pid, wait_status });
         };
