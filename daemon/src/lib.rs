@@ -37,7 +37,7 @@ use std::collections::{HashMap, VecDeque};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Condvar, Mutex, mpsc};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail, ensure};
@@ -152,6 +152,8 @@ struct Daemon {
     other_moves: Mutex<crate::balancing::other_moves::OtherMoves>,
     /// Measurements of the links to other nodes.
     links: Mutex<LinkTable>,
+    /// Notified when one of them can be probed for the first time.
+    has_new_link: Condvar,
     /// The beginning of time for decisions.
     began: Instant,
     /// The list of members is another one.
@@ -224,6 +226,7 @@ impl Daemon {
             ledger: Mutex::default(),
             other_moves: Mutex::default(),
             links: Mutex::default(),
+            has_new_link: Condvar::new(),
             began: Instant::now(),
             list_changed: Notify::new(),
             purpose,

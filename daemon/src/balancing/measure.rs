@@ -97,7 +97,7 @@ impl Meter {
     /// Takes one sample. `runtimes` are the processes that run guests here.
     ///
     /// With only a part of the machine's CPUs or their time, all processes have to be examined,
-    /// which is done for every fifth sample at most.
+    /// which is done for every fifth sample, and again while guests seem to have rivals: a burst must not count as lasting.
     pub(crate) fn sample(&mut self, runtimes: &[u32]) -> Wanting {
         if self.tries > 0 {
             (self.tries, self.speed) = (self.tries - 1, self.speed.max(self.share * speed()));
@@ -105,10 +105,11 @@ impl Meter {
         let number = self.samples;
         self.samples = number.wrapping_add(1);
         let is_whole = self.cpus.is_none() && self.quota.is_none();
+        let has_rivals = !runtimes.is_empty() && self.last.all > self.last.guests;
         let Some(began) = self
             .pace
             .begin()
-            .filter(|_| is_whole || number.is_multiple_of(5))
+            .filter(|_| is_whole || has_rivals || number.is_multiple_of(5))
         else {
             return self.last;
         };

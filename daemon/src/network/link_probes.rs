@@ -30,7 +30,11 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Runs until the daemon ends.
 pub(crate) fn run(daemon: &Arc<Daemon>) {
     loop {
-        std::thread::sleep(INTERVAL);
+        drop(
+            daemon
+                .has_new_link
+                .wait_timeout(lock(&daemon.links), INTERVAL),
+        );
         daemon.unable_nodes.update(daemon);
         let (mut used, alive) = (used(daemon), lock(&daemon.view).alive.clone());
         let runtimes = lock(&daemon.runtimes).clone();

@@ -62,7 +62,7 @@ pub(crate) fn of(job: &Job) -> Result<Listing, String> {
             .others_ready()
             .iter()
             // The kernel sees only the way to the tunnel.
-            .filter(|host| host.tunnel.get().is_none())
+            .filter(|host| host.tunnel.get().is_none() || !host.lanes.use_loopback())
             .filter_map(transfer)
             .collect(),
         cost: cpu_of_thread().saturating_sub(began).as_secs_f64(),

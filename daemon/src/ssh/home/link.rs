@@ -233,6 +233,8 @@ impl Link<'_> {
                 }
                 self.set_alive(true);
                 if !self.is_up() {
+                    // The job's first transfers would make it seem slow.
+                    daemon.has_new_link.notify_one();
                     let load = lock(&daemon.view).loads.get(&node).map(|(load, _)| *load);
                     self.login.remember(Ok(load
                         .filter(|load| load.guests_max > 0)
