@@ -196,6 +196,8 @@ pub(crate) struct Movers {
     /// All processes of the job instead.
     pub(crate) all: bool,
     pub(crate) sharers: Sharers,
+    /// Whether no memory goes ahead of the process.
+    pub(crate) stops_at_once: bool,
 }
 
 impl Movers {
@@ -204,6 +206,7 @@ impl Movers {
         Movers {
             pid,
             all: false,
+            stops_at_once: false,
             sharers: Sharers::Together,
         }
     }

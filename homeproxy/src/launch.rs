@@ -62,11 +62,12 @@ impl Launcher {
         self.0.distribution.copies.fill_caches(time)
     }
 
-    /// Sends the mapped files and the template of process `pid` to the host on `node`, which keeps the template as long as the result lives.
-    pub(crate) fn send_ahead(&self, pid: i32, node: u32) -> Option<Arc<Template>> {
+    /// Sends the mapped files of process `pid` to the host on `node`, and its template if so many `movers` go there that run on
+    /// meanwhile. The host keeps the template as long as the result lives.
+    pub(crate) fn send_ahead(&self, pid: i32, node: u32, movers: usize) -> Option<Arc<Template>> {
         let host = self.0.hosts.ready(node).ok()?;
         send_files(&self.0, [pid], &host);
-        templates::send_ahead(&self.0, pid, &host)
+        (movers > 0).then(|| templates::send_ahead(&self.0, pid, &host, movers == 1))?
     }
 }
 

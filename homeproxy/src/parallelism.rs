@@ -31,7 +31,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster::slots::{Budget, Group, Slots};
+use cluster::slots::{Budget, Group, Slots, spare_work};
 use node::api::daemon::Cores;
 use node::api::job::HOME_NODE;
 use node::api::job_setup::{JOBS_MAX, Setup};
@@ -65,6 +65,8 @@ pub(crate) struct Parallelism {
     cores: BTreeMap<u32, u32>,
     /// Those of the hosts that are about to join. Only builds count them, and get no tokens for them yet.
     expected: u32,
+    /// Whether the guests of a host may wait for home longer than they compute.
+    has_far_host: bool,
     demand: Arc<Demand>,
     questions: Questions,
     /// The commands for which the nodes have cores and memory.
@@ -139,6 +141,7 @@ impl Parallelism {
             spares_home: setup.spares_home,
             cores: [(HOME_NODE, Cores::alone().home)].into(),
             expected: 0,
+            has_far_host: false,
             demand: Arc::clone(demand),
             questions: Questions::new(pipes.into(), inbox),
             room: JOBS_MAX,
@@ -172,21 +175,28 @@ impl Parallelism {
             home
         };
         let cores = hosts.clone().fold(used, u32::saturating_add);
-        let processes = hosts
-            .map(cluster::slots::spare_work)
-            .fold(cores, u32::saturating_add);
-        let [cores, processes] =
-            [cores, processes].map(|number| given.unwrap_or(number).clamp(1, JOBS_MAX));
+        let with_spare = |waits| {
+            let spare = hosts.clone().map(|cores| spare_work(cores, waits));
+            spare.fold(cores, u32::saturating_add)
+        };
+        // The tokens of a build follow the real waits. A runner's commands cannot be held back, and may all crowd home.
+        let (commands, processes) = match self.has_far_host || further > 0 {
+            true => (with_spare(0.0), with_spare(f64::INFINITY)),
+            false => (cores, with_spare(0.0)),
+        };
+        let [cores, commands, processes] =
+            [cores, commands, processes].map(|it| given.unwrap_or(it).clamp(1, JOBS_MAX));
         Numbers {
             home: self.affinity.len().max(1) as u32,
             cores,
+            commands,
             processes,
         }
     }
 
     /// Takes in the present cores of each node.
-    pub(crate) fn offered(&mut self, cores: BTreeMap<u32, u32>, expected: u32) {
-        (self.cores, self.expected) = (cores, expected);
+    pub(crate) fn offered(&mut self, cores: BTreeMap<u32, u32>, expected: u32, has_far_host: bool) {
+        (self.cores, self.expected, self.has_far_host) = (cores, expected, has_far_host);
         self.replace_lost_tokens();
     }
 

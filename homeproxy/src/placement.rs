@@ -171,11 +171,17 @@ impl Placement {
         self.sampler.offered(&offered);
         self.version = offered.version;
         self.fit_tokens();
-        let few = self.parallelism.as_mut().map_or(Cause::CountsHome, |all| {
-            all.offered(offered.cores, offered.expected);
-            all.restraint()
-        });
-        self.sampler.sample_idle_time(offered.expected, few);
+        let is_far = self.idle_time().and_then(IdleTime::distance).is_some();
+        if let Some(all) = &mut self.parallelism {
+            all.offered(offered.cores, offered.expected, is_far);
+        }
+        self.sample_idle_time();
+    }
+
+    fn sample_idle_time(&mut self) {
+        let few = self.parallelism.as_ref().map(Parallelism::restraint);
+        self.sampler
+            .sample_idle_time(few.unwrap_or(Cause::CountsHome));
     }
 
     fn fit_tokens(&mut self) {
@@ -312,7 +318,10 @@ impl Placement {
                         self.sampler.prepare(number(*node), *executable)
                     }
                     Step::Examine(pid) => self.examine(*pid),
-                    Step::Move(moves) => self.moves.prepare(moves.clone(), self.version),
+                    Step::Move(moves) => {
+                        self.moves
+                            .prepare(moves.clone(), self.version, self.sampler.slots())
+                    }
                 }
             }
         }
@@ -332,6 +341,7 @@ impl Placement {
         }
         if !due.is_empty() && self.told.elapsed() >= TELL_EVERY {
             self.told = Instant::now();
+            self.sample_idle_time();
             let lessons = self.sampler.report(|slots, _| slots.take_lessons());
             self.offers.tell(self.sampler.slots().held(), lessons);
         }

@@ -177,3 +177,57 @@ for piece in (1 << 16, len(data)):
         "True True\nTrue True\n"
     );
 }
+
+/// Runs a Python program with a log, under the `options` of mosexec. Returns how many lines of that have each of the `texts`.
+fn logged<const N: usize>(
+    before: &str,
+    options: &str,
+    program: &str,
+    texts: [&str; N],
+) -> [u32; N] {
+    let cluster = Cluster::of(2, "");
+    std::fs::write(cluster.node(1).directory().join("pool.py"), program).unwrap();
+    let script =
+        format!("set -e; {before}\nHOMENODE_LOG=info mosexec {options} python3 pool.py 2>&1");
+    let log = cluster.node(1).script(&script).ok();
+    texts.map(|text| log.matches(text).count() as u32)
+}
+
+#[test]
+fn the_workers_of_a_known_pool_leave_with_one_template() {
+    let program = "import os, subprocess, time
+data, is_known = os.urandom(16 << 20), os.path.exists('known')
+workers = []
+for _ in range(3):
+    workers.append(os.fork())
+    if not workers[-1]:
+        while not os.path.exists('go') if is_known else time.process_time() < 1: sum(range(999999))
+        os._exit(0)
+while is_known and subprocess.getoutput('mosps -o migr').count('n2') < 3: time.sleep(0.05)
+open('go', 'w')
+assert all(os.waitpid(pid, 0)[1] == 0 for pid in workers)";
+    let before = "mosexec -j --spare-home python3 pool.py; touch known; rm go";
+    let texts = ["n2 has a template", "are in a template", "ahead of it"];
+    assert_eq!(
+        logged(before, "-j --spare-home --pre-copy", program, texts),
+        [1, 3, 0]
+    );
+}
+
+#[test]
+fn memory_goes_ahead_of_a_worker_that_leaves_its_shared_memory_behind() {
+    let program = "import hashlib, mmap, os, subprocess, time
+shared = mmap.mmap(-1, 4096)
+if not (worker := os.fork()):
+    own, count = bytearray(os.urandom(16 << 20)), 0
+    digest, shared[0] = hashlib.md5(own).digest(), 1
+    while shared[0] == 1: count += 1; own[count * 4096 % len(own)] ^= 1; time.sleep(0.001)
+    for step in range(1, count + 1): own[step * 4096 % len(own)] ^= 1
+    os._exit(hashlib.md5(own).digest() != digest)
+while not shared[0]: time.sleep(0.01)
+subprocess.run(['migrate', '--alone', str(worker), 'n2'], check=True)
+shared[0] = 2
+assert os.waitpid(worker, 0)[1] == 0";
+    let texts = ["have gone ahead of it", " 0 KiB of process"];
+    assert_eq!(logged("", "--lock --pre-copy", program, texts), [1, 0]);
+}

@@ -11,6 +11,7 @@ use crate::learned::Usage;
 use crate::load::NodeId;
 use crate::nodes::{Counts, Nodes};
 use crate::program::Executable;
+use crate::tuning::{LIFETIME, RISK};
 
 /// What the user's options say about the processes of a job.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -84,6 +85,8 @@ pub(crate) struct Running {
     pub(crate) is_measured: bool,
     /// Growth of its memory, in bytes a second.
     pub(crate) growth: f64,
+    /// Share of its memory that compression spares.
+    pub(crate) compressed_away: f64,
 }
 
 /// The occasion of a choice.
@@ -256,15 +259,20 @@ fn soonest(request: &Request<'_>, nodes: &Nodes, mut figures: Figures, now: Dura
 }
 
 /// Returns how many of the first `moves` of one pool, at most, save more time together than they take. Each also waits for the
-/// memory of those before it.
-pub(crate) fn paying<'a>(moves: impl Iterator<Item = &'a Figures>) -> usize {
-    let (mut saved, mut queued, mut paying) = (0.0, 0.0, 0);
+/// memory of those before it, and none may end later than the pool would without any move.
+///
+/// A pool that `may_end` at any moment would then lose the time of a move. It risks only a share of its age, which grows with its gain.
+pub(crate) fn paying<'a>(moves: impl Iterator<Item = &'a Figures>, may_end: bool) -> usize {
+    let (mut saved, mut queued, mut paying, mut first) = (0.0, 0.0, 0, None);
     for (count, figures) in (1..).zip(moves) {
+        let first: &Figures = first.get_or_insert(figures);
+        let gain = first.here / (first.there - first.moving) - 1.0;
+        let is_safe = !may_end || figures.moving + queued <= RISK * gain * first.here / LIFETIME;
         saved += figures.saved - figures.moving - queued;
-        queued += figures.sending;
-        if saved > 0.0 {
+        if saved > 0.0 && figures.there + queued <= first.here && is_safe {
             paying = count;
         }
+        queued += figures.sending;
     }
     paying
 }

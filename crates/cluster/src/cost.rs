@@ -119,8 +119,12 @@ pub(crate) fn estimate(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> Opti
     // While a guest waits for home, another one of its job has its core. The threads of others were all runnable.
     let beside_others = cpu * self::crowding(threads, cores, rivals, is_home).max(1.0);
     let waiting = route.map_or(0.0, |route| route.waiting(&usage.traffic));
+    let patience = match request.stage {
+        Stage::Program => nodes.patience,
+        _ => 0.0,
+    };
     let seconds = (cpu * crowding)
-        .max(beside_others + waiting + starting(id, request, nodes))
+        .max(beside_others + (waiting + starting(id, request, nodes) - patience).max(0.0))
         .max(transferring(id, request, nodes));
 
     // Measured loads have fractions.
@@ -253,11 +257,11 @@ fn moving(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> (f64, f64) {
     if id == request.here || !request.is_running() {
         return (0.0, 0.0);
     }
-    let (memory, from, to) = (
-        request.memory_on(id),
-        nodes.route(request.here),
-        nodes.route(id),
-    );
+    let route = |node| match request.stage {
+        Stage::Running(it) => Some(nodes.route(node)?.compressing(it.compressed_away)),
+        _ => nodes.route(node),
+    };
+    let (memory, from, to) = (request.memory_on(id), route(request.here), route(id));
     let there = distance::moving(memory, from, to);
     let back = match request.stage {
         Stage::Running(it) if !it.is_measured && to.is_some() => {

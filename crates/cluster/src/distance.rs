@@ -20,6 +20,8 @@ const MOVE: f64 = 0.01;
 pub const THROUGHPUT_MAX: f64 = 450e6;
 /// Bytes a second that one core reads from another process and hashes.
 const COMPARISON_RATE: f64 = 1e9;
+/// Bytes a second that one core reads and compresses.
+const COMPRESSION_RATE: f64 = 200e6;
 
 /// Round trips from an execve at home to the program's first instruction, and from its exit to home.
 pub const START_ROUND_TRIPS: f64 = 3.0;
@@ -51,6 +53,16 @@ impl Route {
                 ..link
             },
         }
+    }
+
+    /// The route for memory of which compression spares this `share`.
+    pub(crate) fn compressing(self, share: f64) -> Route {
+        let faster = |rate: f64| (rate / (1.0 - share)).min(COMPRESSION_RATE).max(rate);
+        Route::new(Link {
+            outbound: faster(self.link.outbound),
+            inbound: faster(self.link.inbound),
+            ..self.link
+        })
     }
 
     /// Round-trip time of the link in seconds.

@@ -151,7 +151,7 @@ impl Step<'_> {
         );
         let mut nodes = Nodes::new(process.home, Options::default());
         nodes.salt = Some(process.process);
-        nodes.offer(&offers, &Counts::default(), false);
+        nodes.offer(&offers, [&Counts::default(); 2], false);
         let cpu = (LIFETIME * process.usage.cpu).max(LONG_SECONDS);
         let request = Request {
             stage: Stage::Ordered(why),

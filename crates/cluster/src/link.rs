@@ -30,11 +30,14 @@ impl Link {
         }
     }
 
-    /// Returns the better figures of this measurement and an `earlier` one, unless the link has changed since.
+    /// Returns this measurement with the round-trip time of an `earlier` one if that is shorter, unless the link has changed since.
     pub(crate) fn or_better(self, earlier: Link) -> Link {
         match has_changed(self.round_trip, earlier.round_trip) {
             true => self,
-            false => self.best_of(earlier),
+            false => Link {
+                round_trip: self.round_trip.min(earlier.round_trip),
+                ..self
+            },
         }
     }
 

@@ -145,6 +145,8 @@ pub(crate) struct Nodes {
     pub(crate) computed: f64,
     /// The part of `served` from the last second, if the job was parallel then. Hosts that wait for home are not busy.
     pub(crate) served_lately: f64,
+    /// Seconds for which a new program can wait for home without delaying the job.
+    pub(crate) patience: f64,
     /// Hosts that have been started, and since when.
     starts: f64,
     first_start: Option<Duration>,
@@ -164,13 +166,20 @@ impl Nodes {
             served: 0.0,
             served_lately: 0.0,
             computed: 0.0,
+            patience: 0.0,
             starts: 0.0,
             first_start: None,
         }
     }
 
-    /// Replaces the offers. Their loads include the job's own threads, of which there are `ours`.
-    pub(crate) fn offer(&mut self, offers: &[Offer], ours: &Counts, is_serving: bool) {
+    /// Replaces the offers. Their loads include the job's own threads, of which there are `ours`, and count the job as a guest
+    /// where it has any `processes`.
+    pub(crate) fn offer(
+        &mut self,
+        offers: &[Offer],
+        [ours, processes]: [&Counts; 2],
+        is_serving: bool,
+    ) {
         let mut former = std::mem::take(&mut self.all);
         for offer in offers {
             let load = offer.load;
@@ -187,7 +196,8 @@ impl Nodes {
                 false => ours.on(load.node),
             };
             let lately = ours.max(std::mem::replace(&mut node.ours, ours));
-            let strangers = match load.node == self.home || load.guests > u32::from(lately > 0.0) {
+            let is_guest = lately > 0.0 || processes.on(load.node) > 0.0;
+            let strangers = match load.node == self.home || load.guests > u32::from(is_guest) {
                 true => (f64::from(load.runnable) - lately).max(0.0),
                 false => f64::from(load.runnable_own),
             };
@@ -288,13 +298,9 @@ impl Nodes {
         self.load(self.home).map_or(0.0, |it| it.runnable.into()) + self.neighbours(self.home)
     }
 
-    /// Returns the cores of all hosts, and how many of them are `taken`, or used by others.
-    pub(crate) fn host_cores(&self, taken: &Counts) -> (f64, f64) {
-        let used = |node| self.cores(node).min(taken.on(node) + self.others(node));
-        (
-            self.hosts().map(|node| self.cores(node)).sum(),
-            self.hosts().map(used).sum(),
-        )
+    /// Returns the cores of `node` that are neither `taken` nor used by others; negative if threads wait for one.
+    pub(crate) fn idle_cores(&self, node: NodeId, taken: &Counts) -> f64 {
+        self.cores(node) - taken.on(node) - self.others(node)
     }
 
     /// Returns the cores of hosts that the `taken` slots get, beside the processes of others.

@@ -25,7 +25,7 @@ use crate::learned::{Entry, Run, Usage, next_peak};
 use crate::load::NodeId;
 use crate::nodes::{Counts, Nodes, Offer, Terms};
 use crate::program::{Executable, Program};
-use crate::tuning::{SERVES_SECONDS, STARTED_SECONDS, SUCCESSOR_WITHIN};
+use crate::tuning::{PLACING_FOR, SERVES_SECONDS, SPARE_WORK, STARTED_SECONDS};
 pub use budget::{Budget, Group};
 use kinds::{Expected, Kinds};
 pub use occupancy::Occupancy;
@@ -35,9 +35,9 @@ pub use rounds::{Move, Outcome};
 /// Identifies a process.
 pub type Pid = i32;
 
-/// Processes beyond its `cores` that a host gets from a build, to fill the waits of its guests.
-pub fn spare_work(cores: u32) -> u32 {
-    cores.div_ceil(4)
+/// Commands beyond its `cores` that a host gets, if each waits for home so many `times` as long as it computes.
+pub fn spare_work(cores: u32, times: f64) -> u32 {
+    (f64::from(cores) * times.clamp(SPARE_WORK.0, SPARE_WORK.1)).ceil() as u32
 }
 
 /// Something that the caller has to do.
@@ -47,7 +47,7 @@ pub enum Step {
     Start(Pid, Decision),
     /// Start the job's runtime on a node, and send it the files of an executable. Then call [`Slots::prepared`] or [`Slots::failed`].
     Prepare(NodeId, Executable),
-    /// Find out whether the pool of a process that is to leave home shares memory. Then call [`Slots::examined`].
+    /// Find out whether the pool of a process that is to leave home shares memory, and how well its memory compresses. Then call [`Slots::examined`].
     Examine(Pid),
     /// Move running processes, all at once: they may share memory. Call [`Slots::end_move`] for each.
     Move(Vec<Move>),
@@ -67,9 +67,19 @@ pub struct Slots {
     next_round: Duration,
     /// The pools that have been examined since the last offer, and since a host was last prepared.
     examined: BTreeSet<Pool>,
-    /// Until when new programs are expected to take the free slots, and whether a program has just freed one.
+    /// Executables whose next processes will need hosts.
+    foreseen: BTreeSet<Executable>,
+    /// Until when new programs are expected to take the free slots.
     placing_until: Duration,
+    /// Whether a process has just freed a slot; when one has before, unless a new program has followed; and whether programs follow.
     has_freed_slot: bool,
+    freed: Option<Duration>,
+    has_successors: bool,
+    /// Since when the job has kept home's cores busy, and since when it has not.
+    home_full: Duration,
+    home_idle: Option<Duration>,
+    /// The last reason why a process has stayed on a crowded node, or at its execve.
+    objection: Why,
     has_forked_since_offer: bool,
     /// Whether a process has got a slot since then while another had one.
     has_overlapped_since_offer: bool,
@@ -98,6 +108,12 @@ impl Slots {
             examined: BTreeSet::new(),
             placing_until: Duration::ZERO,
             has_freed_slot: false,
+            freed: None,
+            has_successors: false,
+            home_full: Duration::ZERO,
+            home_idle: Some(Duration::ZERO),
+            objection: Why::Unknown,
+            foreseen: BTreeSet::new(),
             has_forked_since_offer: false,
             has_overlapped_since_offer: false,
             ended_cpu: 0.0,
@@ -115,7 +131,8 @@ impl Slots {
             active.add(self.nodes.home, 1.0);
         }
         let is_serving = served - self.nodes.served >= SERVES_SECONDS;
-        self.nodes.offer(offers, &active, is_serving);
+        self.nodes
+            .offer(offers, [&active, &self.count(|_| true)], is_serving);
         self.renew_reservations();
         // Otherwise each program of a serial script would drive the next one away, by having been served.
         let at_work = self.count(Process::holds_slot).all() + self.waiting.len() as f64;
@@ -163,10 +180,20 @@ impl Slots {
     /// Decides what follows from the events so far. A process that `may_wait` does not start on a full home.
     pub fn steps(&mut self, may_wait: impl Fn(Pid) -> bool, now: Duration) -> Vec<Step> {
         if take(&mut self.has_freed_slot) {
-            self.placing_until = self.placing_until.max(now + SUCCESSOR_WITHIN);
+            let freed = *self.freed.get_or_insert(now);
+            self.has_successors &= now < freed + PLACING_FOR;
+            if self.has_successors {
+                self.placing_until = now + PLACING_FOR;
+            }
             self.next_round = self.next_round.min(self.placing_until);
         }
         let mut steps = Vec::new();
+        for executable in take(&mut self.foreseen) {
+            for host in Vec::from_iter(self.nodes.open(now)) {
+                self.prepare(host, executable, now, &mut steps);
+            }
+        }
+        self.renew_patience(now);
         self.round(now, &mut steps);
         self.place_waiting(may_wait, now, &mut steps);
         steps
@@ -180,7 +207,8 @@ impl Slots {
         let Some(process) = self.processes.get_mut(&parent) else {
             return;
         };
-        let child = process.fork(parent, pid);
+        let mut child = process.fork(parent, pid);
+        child.is_admitted = self.is_worker(child.program);
         self.has_forked_since_offer = true;
         self.processes.insert(pid, child);
         self.end_probe(parent);
@@ -293,7 +321,7 @@ impl Slots {
         self.waiting.retain(|other| *other != pid);
         let process = self.processes.remove(&pid)?;
         self.nodes.reserve(process.node, -process.reserved);
-        self.has_freed_slot |= process.is_admitted;
+        self.has_freed_slot |= has_ended && (process.is_admitted || process.holds_slot());
         if process.computes() {
             self.ended_cpu += process.usage.cpu;
         }
@@ -375,6 +403,16 @@ impl Slots {
         self.processes.get(&pid).is_some_and(|it| !it.has_executed)
     }
 
+    /// Whether process `pid` is a worker that has only just been forked. Its memory will never be cheaper to move.
+    pub fn is_newborn(&self, pid: Pid) -> bool {
+        self.processes.get(&pid).is_some_and(Process::is_newborn)
+    }
+
+    /// Whether process `pid` has executed a program that was known to need a core.
+    pub fn is_known(&self, pid: Pid) -> bool {
+        (self.processes.get(&pid)).is_some_and(|it| it.is_admitted && it.has_executed)
+    }
+
     /// Whether process `pid` has children, and has done little else than to start them.
     pub fn awaits_children(&self, pid: Pid) -> bool {
         let waits = |it: &Process| it.living_children > 0 && !it.usage.may_compute();
@@ -443,6 +481,12 @@ impl Slots {
         self.kinds.expect(program, |pid| {
             Some(self.processes.get(&pid).filter(is_witness)?.usage)
         })
+    }
+
+    /// Whether the forks that run `program` are known to compute.
+    fn is_worker(&self, program: Program) -> bool {
+        let computes = |run: Run| run.usage.computes() && run.usage.cpu >= STARTED_SECONDS;
+        self.nodes.options.places && self.kinds.typical(program).is_some_and(computes)
     }
 
     /// Returns what a run of the program of `process` uses, if such runs have computed on a host.

@@ -55,6 +55,13 @@ pub(crate) const IDLE_SHARE: f64 = 0.75;
 pub(crate) const TRIAL_SECONDS: f64 = 1.0;
 /// Probability that a process comes back whose traffic has only been estimated.
 pub(crate) const WAY_BACK: f64 = 0.2;
+/// Share of the time since home last had an idle core for which a new program may wait on a host at no cost. The job probably has as
+/// much work left, and waits only for its last program.
+pub(crate) const PATIENCE: f64 = 0.1;
+/// Time between the end of a program and the start of the next in which a core does not count as idle.
+pub(crate) const GAP: Duration = Duration::from_millis(100);
+/// Least and most commands for each core of a host that fill the waits of its guests.
+pub(crate) const SPARE_WORK: (f64, f64) = (0.25, 2.0);
 
 // Hosts.
 
@@ -73,10 +80,13 @@ pub(crate) const LOGIN_SECONDS: f64 = 0.5;
 
 /// Interval at which a job compares where its processes are with where they should be. New offers begin a round at once.
 pub const ROUND: Duration = Duration::from_secs(1);
-/// Time after a placement in which further ones are expected. Those even out the load more cheaply than moves.
-pub(crate) const PLACING_FOR: Duration = Duration::from_secs(2);
-/// The same after the end of a program that was placed: its build is about to start the next.
-pub(crate) const SUCCESSOR_WITHIN: Duration = Duration::from_millis(500);
+/// Time in which a further program is expected: after a placement, and after an end if one has followed the last end. New programs
+/// even out the load more cheaply than moves.
+pub(crate) const PLACING_FOR: Duration = Duration::from_millis(500);
+/// Share of its age that a process of unknown length risks for a move which doubles its speed.
+pub(crate) const RISK: f64 = 0.1;
+/// Share of a process's memory that compression is taken to spare, until a sample has shown that.
+pub(crate) const COMPRESSED_AWAY: f64 = 0.8;
 /// The backoff: the pause after a process's first attempt to move, its factor for each further one, and its limit. The first pause
 /// is also the time in which a guest fills its caches.
 pub(crate) const PAUSE_MIN: Duration = Duration::from_secs(1);

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use cluster::link::Link;
 use cluster::link::Traffic;
 use cluster::load::Features;
+use cluster::nodes::Terms;
 use cluster::program::Program;
-use cluster::sim::build::Build;
+use cluster::sim::build::{Build, Starts};
 use cluster::sim::policy::Policy;
 use cluster::sim::report::Outcome;
 use cluster::sim::scenario::{Job, Machine, Need, Plan, Scenario};
@@ -196,7 +198,14 @@ fn every_policy_is_where_it_belongs() {
     assert!(ours < mean(Policy::RoundRobin));
     assert!(ours < mean(Policy::Stay));
     let best = mean(Policy::Omniscient);
-    assert!(best < ours && ours < 1.35 * best, "{ours} {best}");
+    assert!(best < ours && ours < 1.2 * best, "{ours} {best}");
+    // The omniscient policy also leaves an idle home for a faster core, which by default nothing does.
+    let terms = Terms {
+        leave_above: 0.0,
+        ..scenario.terms
+    };
+    let ours = run(&Scenario { terms, ..scenario }, &plan, Policy::Ours).mean;
+    assert!(ours < 1.15 * best, "{ours} {best}");
 }
 
 #[test]
@@ -239,6 +248,7 @@ fn build(nodes: usize, homes: &[u32], (seconds, helpers): (f64, f64), seed: u64)
                 files: 300,
                 seconds,
                 helpers,
+                ..Build::default()
             })
             .collect(),
         ..Plan::default()
@@ -267,6 +277,53 @@ fn more_nodes_never_slow_a_build() {
         assert!(
             kind.0 < 1.0 || best < times[0] / 15.0,
             "SEED={seed}: {times:?}"
+        );
+    }
+}
+
+#[test]
+fn a_laptop_and_a_far_server_are_both_kept_busy() {
+    // Commands that wait on the server as long as they compute; a batch whose guests end first; a pool.
+    for (starts, files, seconds, round_trips) in [
+        (Starts::Make, 400, 0.3, 100.0),
+        (Starts::Batch, 12, 20.0, 1.0),
+        (Starts::Pool, 12, 20.0, 1.0),
+    ] {
+        let ratios = [0, 1, 2, 3, 4, 5, 6, 7].map(|seed| {
+            let mut scenario = Scenario::new(2, seed);
+            scenario.topology.rack = Link::new(10.0, 200.0);
+            let build = Build {
+                files,
+                seconds,
+                round_trips,
+                starts,
+                ..Build::default()
+            };
+            let need = Need {
+                cpu: seconds,
+                ..Need::default()
+            };
+            let earlier = Job {
+                at: Duration::ZERO,
+                home: 0,
+                program: build.program(),
+                need,
+            };
+            let time = |nodes| {
+                let plan = Plan {
+                    earlier: vec![earlier],
+                    machines: vec![Machine::with(1); nodes],
+                    builds: vec![build],
+                    ..Plan::default()
+                };
+                ours(&Scenario { nodes, ..scenario }, &plan).builds[0]
+            };
+            time(2) / (time(1) / 2.0)
+        });
+        // A single run may have to wait for one long process.
+        assert!(
+            ratios.iter().sum::<f64>() / 8.0 < 1.15,
+            "{starts:?}: {ratios:?}"
         );
     }
 }

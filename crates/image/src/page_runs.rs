@@ -3,7 +3,7 @@
 //! They are slices and no `RangeSet`: that would join the runs of neighbouring mappings, and would have to be built for each call,
 //! often while a process is stopped.
 
-use crate::schema::PageRun;
+use crate::schema::{PAGE_BYTES, PageRun};
 
 /// Pages of `from` that are in `other`, each run within one of `from`.
 pub fn common(from: &[PageRun], other: &[PageRun]) -> Vec<PageRun> {
@@ -60,6 +60,25 @@ pub fn united(first: &[PageRun], second: &[PageRun]) -> Vec<PageRun> {
 /// Returns their length in bytes.
 pub fn bytes(runs: &[PageRun]) -> u64 {
     runs.iter().map(PageRun::bytes).sum()
+}
+
+/// Returns the first pages of `runs`, of so many `bytes` at most.
+pub fn first(runs: &[PageRun], bytes: u64) -> Vec<PageRun> {
+    let mut left = bytes / PAGE_BYTES;
+    let part = |run: &PageRun| {
+        let count = run.count.min(left);
+        left -= count;
+        (count > 0).then_some(PageRun { count, ..*run })
+    };
+    runs.iter().map_while(part).collect()
+}
+
+/// Adds the page at `start`, which lies behind all `runs`.
+pub fn append(runs: &mut Vec<PageRun>, start: u64) {
+    match runs.last_mut() {
+        Some(last) if last.end() == start => last.count += 1,
+        _ => runs.push(PageRun { start, count: 1 }),
+    }
 }
 
 #[cfg(test)]

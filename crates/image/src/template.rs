@@ -51,6 +51,17 @@ impl Written {
         let pages = common(&united(&all.pages, &[]), &areas);
         Ok(Written { areas, pages })
     }
+
+    /// Returns the pages that process `pid` still shares with those that it was forked from, or with.
+    ///
+    /// # Errors
+    /// The process has ended.
+    pub fn inherited(&self, pid: i32) -> io::Result<Vec<PageRun>> {
+        let page_map = PageMap::of(pid)?;
+        Ok(Vec::from_iter(
+            self.pages.iter().flat_map(|run| page_map.inherited(*run)),
+        ))
+    }
 }
 
 /// Takes the pages out of `image` that are `equal` in a template. Returns the rest of `contents`, which are those of its pages.

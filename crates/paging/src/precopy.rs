@@ -23,6 +23,10 @@ use sys::thread::lock;
 
 use crate::PagesError;
 
+/// The parts of a round, after each of which the kernel is asked what has been written; and their least size.
+const STRETCHES: u64 = 32;
+const STRETCH_BYTES_MIN: u64 = 2 << 20;
+
 /// Memory of a process of this node that goes ahead of it.
 pub struct Outgoing {
     pid: i32,
@@ -103,9 +107,8 @@ impl Outgoing {
             }
             let written = self.pages(Writes::ToldOnce)?;
             settle();
-            self.send_round(&written, sender)?;
+            sent = page_runs::united(&sent, &self.send_round(written, sender)?);
             await_answer(receiver)?;
-            sent = page_runs::united(&sent, &written);
         }
     }
 
@@ -124,19 +127,32 @@ impl Outgoing {
         self.tracker.pages(writes).map_err(read)
     }
 
-    fn send_round(&self, written: &[PageRun], sender: &mut Sender) -> Result<(), PagesError> {
-        let pid = self.pid;
+    /// Sends these pages, except those that are written again before their turn. Returns what it has sent.
+    fn send_round(
+        &self,
+        mut rest: Vec<PageRun>,
+        sender: &mut Sender,
+    ) -> Result<Vec<PageRun>, PagesError> {
         protocol::fault_injection::point("before")?;
-        let mut source = Source::new(pid, written);
-        loop {
-            let more = source.parcel(sender.begin());
-            let more = more.map_err(|source| PagesError::Read { pid, source })?;
-            sender.send_packed(Kind::Parcel, 0)?;
-            self.goes_on()?;
-            if !more {
-                return Ok(());
+        let (pid, mut sent) = (self.pid, Vec::new());
+        let stretch_bytes = (page_runs::bytes(&rest) / STRETCHES).max(STRETCH_BYTES_MIN);
+        while !rest.is_empty() {
+            let stretch = page_runs::first(&rest, stretch_bytes);
+            let mut source = Source::new(pid, &stretch);
+            while (source.parcel(sender.begin()))
+                .map_err(|source| PagesError::Read { pid, source })?
+            {
+                sender.send_packed(Kind::Parcel, 0)?;
+                self.goes_on()?;
             }
+            let done = page_runs::united(&stretch, &self.pages(Writes::Since)?);
+            rest = page_runs::without(&rest, &done);
+            sent.extend(stretch);
         }
+        // An empty parcel ends the round.
+        page_batch::seal(&[], sender.begin());
+        sender.send(Kind::Parcel, 0)?;
+        Ok(sent)
     }
 
     /// With the process stopped: removes from its image the pages that have arrived and were not

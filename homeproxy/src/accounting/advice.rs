@@ -94,6 +94,21 @@ pub(crate) fn advice(figures: &Figures) -> Option<String> {
         .or_else(|| cause.map(|cause| cause.explain(&figures.command)))
 }
 
+/// Says what `--whole` would do for the job, if that is clearly faster, or the advice names it.
+pub(crate) fn for_whole(figures: &Figures) -> Option<String> {
+    let (host, us) = figures.whole.as_ref()?;
+    let is_faster = *us < figures.elapsed_us - figures.elapsed_us / NOTABLE_SHARE;
+    let gain = match is_faster {
+        true => "",
+        false if advice(figures)?.contains("--whole") => ", which leaves home free",
+        false => return None,
+    };
+    let time = report::time(*us);
+    Some(format!(
+        "{host} would take about {time} from the second run on{gain}"
+    ))
+}
+
 /// Names the habit that has cost the job most of its round trips of `ms` milliseconds, if one stands out.
 fn for_distance(figures: &Figures, ms: u32) -> Option<String> {
     let calls = || figures.calls.iter().filter(|(call, _)| *call != FILE_COPY);

@@ -1,7 +1,12 @@
 //! For how long the hosts of a job did not work for it, why, and what the user can do about that. Pure.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+use cluster::explanation::Why;
+use cluster::load::NodeId;
+use cluster::slots::Occupancy;
 
 use crate::parallelism::is_named;
 
@@ -11,6 +16,8 @@ const LONG_JOB: Duration = Duration::from_secs(10);
 const NOTABLE_SHARE: f64 = 0.2;
 /// Round-trip time in milliseconds from which distance limits a job more than home's cores do.
 const FAR_MS: u32 = 2;
+/// Time of a repeated job under `--whole`, relative to the same job started on that host.
+const WHOLE_COST: f64 = 1.05;
 
 /// Why cores of hosts do not work for the job.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,6 +25,8 @@ pub(crate) enum Cause {
     Logins,
     FirstRun,
     HomeIsBusy,
+    /// Home is full of processes that would cost it more as guests.
+    MakesCalls,
     HostsAreBusy,
     /// The round-trip time to the nearest host, in milliseconds.
     Distance(u32),
@@ -43,9 +52,10 @@ impl Cause {
             Cause::Logins => "the logins took long: see `mosctl doctor`",
             Cause::FirstRun => "first run, in which hosts get the programs: run it again",
             Cause::HomeIsBusy => "home is the bottleneck: start the job on a machine with more cores",
+            Cause::MakesCalls => "its processes make too many calls, or end too soon, to gain on a host: use `mosexec --whole`",
             Cause::HostsAreBusy => "the hosts were busy with other work: try again when `mosctl nodes` shows less load",
             Cause::Distance(ms) => {
-                return format!("a round trip to the hosts takes {ms} ms, too long for processes that make many calls or end soon: use nearer hosts, or run it there by ssh");
+                return format!("a round trip to the hosts takes {ms} ms, too long for processes that make many calls or end soon: use nearer hosts, or `mosexec --whole`");
             }
             Cause::Stays(program, why) => return format!("{program} cannot leave home: {why}"),
             Cause::Number(tool) => return format!("too few workers, as {tool} was given a worker count: leave that out"),
@@ -79,6 +89,20 @@ fn more_processes(command: &[String]) -> &'static str {
     }
 }
 
+/// The time for which one node had an idle core while processes waited for one.
+#[derive(Debug, Clone)]
+pub(crate) struct Waste {
+    pub(crate) node: String,
+    /// Microseconds for each reason, the most first.
+    pub(crate) reasons: Vec<(Why, u64)>,
+}
+
+impl Waste {
+    pub(crate) fn us(&self) -> u64 {
+        self.reasons.iter().map(|(_, us)| us).sum()
+    }
+}
+
 #[derive(Debug, Clone, Default)]
 pub(crate) struct IdleTime {
     /// Age of the job at the last sample.
@@ -87,6 +111,10 @@ pub(crate) struct IdleTime {
     by_cause: BTreeMap<Cause, f64>,
     /// Whether several processes have computed at once.
     pub(crate) was_parallel: bool,
+    /// Seconds for which a node had an idle core while processes waited for one, by its name and the scheduler's reason.
+    wasted: BTreeMap<(String, Why), f64>,
+    /// The most powerful host, and the seconds that the job would have gained there.
+    whole: Option<(String, f64)>,
     /// The round-trip time to the nearest host.
     pub(crate) round_trip: Duration,
 }
@@ -97,6 +125,51 @@ impl IdleTime {
         *self.by_cause.entry(cause).or_default() +=
             share * now.saturating_sub(self.until).as_secs_f64();
         self.until = now;
+    }
+
+    /// The job has used the nodes in this way from the last sample until `now`. Call this before [`add`](Self::add).
+    pub(crate) fn add_occupancy(
+        &mut self,
+        now: Duration,
+        occupancy: &Occupancy,
+        name: impl Fn(NodeId) -> String,
+    ) {
+        let seconds = now.saturating_sub(self.until).as_secs_f64();
+        self.was_parallel |= occupancy.is_parallel;
+        if let Some((why, nodes)) = &occupancy.wasted {
+            for node in nodes {
+                *self.wasted.entry((name(*node), *why)).or_default() += seconds;
+            }
+        }
+        if let Some((host, speed_up)) = occupancy.whole {
+            let gained = self.whole.take().map_or(0.0, |(_, gained)| gained);
+            self.whole = Some((name(host), gained + seconds - seconds / speed_up));
+        }
+    }
+
+    /// Returns each node that had an idle core while processes waited, with the seconds for each reason. The most come first.
+    pub(crate) fn wasted(&self) -> Vec<Waste> {
+        let mut by_node = BTreeMap::<_, Vec<_>>::new();
+        for ((node, why), seconds) in &self.wasted {
+            let us = (seconds * 1e6) as u64;
+            by_node.entry(node.clone()).or_default().push((*why, us));
+        }
+        let waste = |(node, mut reasons): (_, Vec<(Why, u64)>)| {
+            reasons.sort_by_key(|(_, us)| Reverse(*us));
+            Waste { node, reasons }
+        };
+        let mut all = Vec::from_iter(by_node.into_iter().map(waste));
+        all.sort_by_key(|it| Reverse(it.us()));
+        all
+    }
+
+    /// Returns the best host for `--whole`, and the microseconds that a job which has taken `elapsed_us` would take there.
+    pub(crate) fn whole(&self, elapsed_us: u64) -> Option<(String, u64)> {
+        let (host, gained) = self.whole.clone()?;
+        Some((
+            host,
+            ((elapsed_us as f64 - gained * 1e6) * WHOLE_COST) as u64,
+        ))
     }
 
     /// Returns [`Cause::Distance`] if the hosts are far.

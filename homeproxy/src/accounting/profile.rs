@@ -111,6 +111,8 @@ impl Profile {
             totals,
             moves: self.moves,
             idle_cause: idle.and_then(IdleTime::main_cause),
+            wasted: idle.map(IdleTime::wasted).unwrap_or_default(),
+            whole: idle.and_then(|idle| idle.whole(elapsed_us + self.waited_us)),
             distance: idle.and_then(IdleTime::distance),
             calls: self.waits.by_call(),
             targets: self.waits.by_target(),

@@ -1,7 +1,9 @@
 //! `mosexec --report`: where the time of a job went, in about ten lines. Pure.
 
-use crate::accounting::advice::advice;
-use crate::accounting::idle_time::Cause;
+use cluster::explanation::Why;
+
+use crate::accounting::advice::{advice, for_whole};
+use crate::accounting::idle_time::{Cause, Waste};
 use crate::accounting::stats::Totals;
 use crate::accounting::waits::{CallCost, Target};
 
@@ -10,6 +12,9 @@ const LISTED_MAX: usize = 4;
 /// Least estimate that is shown as a speed-up. A wider job has more CPU time than at home alone, since each worker has its own
 /// start and caches, and so has a guest, whose calls are intercepted.
 const GAIN_MIN: f64 = 1.35;
+
+/// A node is named if it had idle cores for more than one part in so many of the job.
+const WASTE_PART_MIN: u64 = 50;
 
 /// The figures of a job that has ended.
 #[derive(Debug, Clone, Default)]
@@ -29,6 +34,10 @@ pub(crate) struct Figures {
     pub(crate) moves: u64,
     /// Why hosts were idle, if that has cost much.
     pub(crate) idle_cause: Option<Cause>,
+    /// The nodes that had idle cores while processes waited.
+    pub(crate) wasted: Vec<Waste>,
+    /// The best host for `--whole`, and the elapsed time that the job would have there.
+    pub(crate) whole: Option<(String, u64)>,
     /// [`Cause::Distance`], if the hosts are far.
     pub(crate) distance: Option<Cause>,
     /// Cost of the distance by call, the costliest first.
@@ -137,12 +146,42 @@ impl Figures {
             ("moves", format!("{moves}, stopped for {downtime} in sum")),
         ];
         let line = |(label, text): (&str, String)| format!("{label:<16} {}", printable(&text));
+        let wasted = self.wasted.iter().take(LISTED_MAX);
+        let wasted = wasted.filter(|it| it.us() > self.elapsed_us / WASTE_PART_MIN);
         lines
             .into_iter()
+            .chain(wasted.map(|waste| ("idle cores", waste_in_words(waste))))
             .chain(advice(self).map(|text| ("would help most", text)))
+            .chain(for_whole(self).map(|text| ("with --whole", text)))
             .map(line)
             .collect()
     }
+}
+
+fn waste_in_words(waste: &Waste) -> String {
+    let reason = |(why, us): &(Why, u64)| {
+        let words = match why {
+            Why::Waits => "hosts were started, or got files",
+            Why::InTransit => "processes moved",
+            Why::Unknown => "programs were new, and measured at home",
+            Why::Helper => "processes made too many calls for a host",
+            Why::TooFar => "the network would cost more than a core saves",
+            Why::Short => "processes might end before a move has paid",
+            Why::JustCame | Why::BacksOff => "processes paused between moves",
+            Why::HasSlot => "further programs were expected",
+            Why::NoMemory => "memory was short",
+            Why::NoGain | Why::HomeIdle => "no move would gain time",
+            Why::Locked | Why::KeptHome | Why::MovesAreOff => "options forbade moves",
+            _ => "processes could not leave: see `mosps --why`",
+        };
+        format!("{words} ({})", time(*us))
+    };
+    let reasons = list(waste.reasons.iter().map(reason));
+    format!(
+        "{}, for {} while processes waited: {reasons}",
+        waste.node,
+        time(waste.us())
+    )
 }
 
 /// Joins the first entries, and counts the others.
@@ -190,7 +229,13 @@ pub(crate) fn size(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use cluster::load::NodeId;
+    use cluster::slots::Occupancy;
+
     use super::*;
+    use crate::accounting::idle_time::IdleTime;
 
     #[test]
     fn the_report_of_a_build() {
@@ -205,6 +250,8 @@ mod tests {
             home: "near".into(),
             home_cores: 1.0,
             distance: None,
+            wasted: Vec::new(),
+            whole: None,
             cpu_away_us: vec![("far".into(), 3_500_000)],
             cpu_proxy_us: 250_000,
             moves: 1,
@@ -253,6 +300,46 @@ mod tests {
             ..large_home
         };
         assert!(close.report()[0].ends_with("no evident gain"));
+    }
+
+    #[test]
+    fn idle_cores_are_accounted_for_and_whole_is_estimated() {
+        let lines = |speed_up, cause| {
+            let mut idle = IdleTime::default();
+            for (seconds, why) in [(2, Why::Waits), (10, Why::Helper)] {
+                let (now, host) = (Duration::from_secs(seconds), NodeId(2));
+                let occupancy = Occupancy {
+                    wasted: Some((why, vec![host])),
+                    whole: Some((host, speed_up)),
+                    ..Occupancy::default()
+                };
+                idle.add_occupancy(now, &occupancy, |_| "box".into());
+                idle.add(now, 1.0, Cause::clone(&cause));
+            }
+            let figures = Figures {
+                elapsed_us: 10_000_000,
+                idle_cause: idle.main_cause(),
+                wasted: idle.wasted(),
+                whole: idle.whole(10_000_000),
+                ..Figures::default()
+            };
+            figures.report().split_off(9)
+        };
+        let expected = [
+            "idle cores       box, for 10.0 s while processes waited: processes made too many calls for a host (8.0 s), \
+             hosts were started, or got files (2.0 s)",
+            "would help most  its processes make too many calls, or end too soon, to gain on a host: use `mosexec --whole`",
+            "with --whole     box would take about 2.1 s from the second run on",
+        ];
+        assert_eq!(lines(5.0, Cause::MakesCalls), expected);
+        assert!(
+            lines(1.0, Cause::MakesCalls)[2]
+                .ends_with("10.5 s from the second run on, which leaves home free")
+        );
+        assert_eq!(
+            [5.0, 1.0].map(|it| lines(it, Cause::FirstRun).len()),
+            [3, 2]
+        );
     }
 
     #[test]

@@ -127,5 +127,6 @@ fn send_ahead(job: &Job, pid: i32, all: bool, to: &Arc<Host>) {
         .filter(|of| (all || of.pid == pid) && !stays(of));
     launch::send_files(job, movers.clone().map(|process| process.pid), to);
     // The host has to keep the first template until it has got the last.
-    let _kept = Vec::from_iter(movers.map(|process| templates::send_ahead(job, process.pid, to)));
+    let _kept =
+        Vec::from_iter(movers.map(|process| templates::send_ahead(job, process.pid, to, false)));
 }

@@ -106,7 +106,7 @@ fn serve(job: &Arc<Job>, saver: &Saver, mut stream: UnixStream) -> anyhow::Resul
             to,
             why,
             sharers,
-        }) => migrate(job, Movers { pid, all, sharers }, &to, why.as_deref()).map(Reply::Migrated),
+        }) => migrate(job, Movers { all, sharers, ..Movers::with(pid) }, &to, why.as_deref()).map(Reply::Migrated),
         Ok(Request::Checkpoint { .. }) if job.confined.is_some() => Err("a confined job has no checkpoints: a restart would run unconfined what its hosts have written".to_owned()),
         Ok(Request::Checkpoint { pid, file, kill }) => match saver.save( pid, file.as_ref(), kill) {
             Ok(saved) => {

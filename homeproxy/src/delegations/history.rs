@@ -2,7 +2,7 @@
 //!
 //! A program is known by its executable and its first two arguments. Paths below its working directory are kept
 //! relative, so they fit another copy of a project. With other arguments it gets the *start* of its executable: the first
-//! paths of some earlier run, which are mostly libraries.
+//! paths of some earlier run, which are mostly libraries. A process that has moved is past its start, so it counts as another program.
 
 use std::collections::HashSet;
 use std::fs;
@@ -58,13 +58,17 @@ struct Program {
 }
 
 /// Returns the program of process `pid`, which has used nothing yet.
-fn identify(pid: i32) -> Option<Program> {
+fn identify(pid: i32, has_moved: bool) -> Option<Program> {
     let link = |name| {
         let target = fs::read_link(format!("/proc/{pid}/{name}")).ok()?;
         Some(target.into_os_string().into_vec())
     };
     let mut key = blake3::Hasher::new();
-    let start = key.update(&link("exe")?).finalize().into();
+    key.update(&link("exe")?);
+    let start = key
+        .update(if has_moved { b"\0" } else { b"" })
+        .finalize()
+        .into();
     let arguments = sys::proc_text::bytes(format!("/proc/{pid}/cmdline")).ok()?;
     for argument in arguments.split_inclusive(|byte| *byte == 0).take(3) {
         key.update(argument);
@@ -122,15 +126,16 @@ impl History {
         Some(bytes)
     }
 
-    /// Begins to grant `host` what the program that process `pid` has just executed used the last time. Returns the
+    /// Begins to grant `host` what the program that process `pid` has just executed, or `has_moved` with, used the last time. Returns the
     /// number under which its use is to be recorded.
     pub(crate) fn begin(
         &self,
         delegations: &Arc<Delegations>,
         host: &Arc<Host>,
         pid: i32,
+        has_moved: bool,
     ) -> Option<u32> {
-        let program = self.store.as_ref().and_then(|_| identify(pid))?;
+        let program = self.store.as_ref().and_then(|_| identify(pid, has_moved))?;
         let (key, start, cwd) = (program.key, program.start, program.cwd.clone());
         let mut state = lock(&self.state);
         let all = &mut state.programs;

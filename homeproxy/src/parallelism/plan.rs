@@ -86,7 +86,13 @@ impl Parallelism {
             ..self.numbers(given, 0)
         };
         let most = given.unwrap_or_else(|| probe::workers_max(pid));
-        (numbers.cores, numbers.processes) = (numbers.cores.min(most), numbers.processes.min(most));
+        for number in [
+            &mut numbers.cores,
+            &mut numbers.commands,
+            &mut numbers.processes,
+        ] {
+            *number = most.min(*number);
+        }
         let directory = std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap_or_default();
         if !found.is_empty() && probe::affinity(pid).len() < self.affinity.len() {
             scope.limit = Some(1);

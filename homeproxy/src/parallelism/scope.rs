@@ -42,7 +42,8 @@ pub(super) struct Numbers {
     pub(super) home: u32,
     /// Those of all nodes.
     pub(super) cores: u32,
-    /// Processes of a build, whose hosts get spare work.
+    /// Commands of a runner, and the most processes of a build: their hosts get spare work.
+    pub(super) commands: u32,
     pub(super) processes: u32,
 }
 
@@ -97,7 +98,7 @@ impl Scope {
                 return Treatment::Told(self.shown.unwrap_or(numbers.cores));
             }
             (_, Kind::Counter) => *self.shown.get_or_insert(numbers.cores),
-            (_, Kind::Runner) => numbers.cores,
+            (_, Kind::Runner) => numbers.commands,
             _ => numbers.processes,
         };
         match (wish, self.limit) {

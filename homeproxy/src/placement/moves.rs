@@ -1,5 +1,6 @@
 //! Carries out the moves that the slots decide. A process goes on computing where it is until its move is granted, and its next
-//! host has its files and its [template](crate::migration::to_host::templates).
+//! host has its files and its [template](crate::migration::to_host::templates). A newborn worker stops before its memory is sent:
+//! it would soon write most of that, and other workers have a use for its core.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::time::{Duration, Instant};
 use cluster::explanation::Why;
 use cluster::grants::Answer;
 use cluster::load::NodeId;
-use cluster::slots::{Move, Outcome};
+use cluster::slots::{Move, Outcome, Slots};
 use cluster::tuning::SLOWEST_HOST;
 use node::api::job::Sharers;
 use node::api::reason;
@@ -79,13 +80,14 @@ impl Moves {
     }
 
     /// Prepares `moves`, which rest on the offers of this `version`. [`Request::MovesPrepared`] follows for each that has a claim.
-    pub(super) fn prepare(&mut self, moves: Vec<Move>, version: u64) {
+    pub(super) fn prepare(&mut self, moves: Vec<Move>, version: u64, slots: &Slots) {
+        let are_newborn = moves.iter().all(|it| slots.is_newborn(it.pid));
         self.batches += 1;
         let (preparer, batch) = (self.preparer.clone(), self.batches);
         let claimed = Vec::from_iter(moves.iter().copied().filter(|it| it.claim.is_some()));
         let is_preparing = !claimed.is_empty()
             && sys::thread::spawn("prepare-moves", SMALL_STACK_BYTES, move || {
-                preparer.run(batch, &claimed, version)
+                preparer.run(batch, &claimed, version, are_newborn)
             })
             .is_ok();
         for planned in moves {
@@ -126,7 +128,7 @@ fn is_near(core: &Core, pid: i32) -> bool {
 }
 
 impl Preparer {
-    fn run(&self, batch: u64, moves: &[Move], version: u64) {
+    fn run(&self, batch: u64, moves: &[Move], version: u64, are_newborn: bool) {
         let tell = |answer, is_meant: &dyn Fn(NodeId) -> bool| {
             let pids = moves
                 .iter()
@@ -151,14 +153,19 @@ impl Preparer {
             }
             return;
         }
+        if are_newborn {
+            tell(answer, &|_| true);
+        }
         let mut readers = BTreeMap::from_iter(moves.iter().map(|it| (it.decision.node, it.pid)));
         readers.remove(&HOME);
         let (sent, arrivals) = mpsc::channel();
         let mut late = BTreeSet::new();
         for (node, pid) in readers {
             let (launcher, sent) = (self.launcher.clone(), sent.clone());
+            let runs_on = |it: &&Move| it.decision.node == node && !are_newborn;
+            let movers = moves.iter().filter(runs_on).count();
             let send = move || {
-                sent.send((node, launcher.send_ahead(pid, number(node))))
+                sent.send((node, launcher.send_ahead(pid, number(node), movers)))
                     .is_ok()
             };
             late.extend(
@@ -168,6 +175,9 @@ impl Preparer {
             );
         }
         drop(sent);
+        if are_newborn {
+            return;
+        }
         // The first host has to keep its template until the moves begin.
         let mut kept = Vec::from_iter(arrivals.recv());
         let until = Instant::now() + SLOWEST_HOST;
@@ -255,6 +265,7 @@ impl Placement {
                 pid,
                 all: false,
                 sharers,
+                stops_at_once: self.sampler.slots().is_newborn(pid),
             },
             &to,
             &done,

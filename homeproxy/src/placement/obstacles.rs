@@ -10,6 +10,7 @@ use reasons::Reason;
 use super::{HOME, Placement, node_id};
 use crate::accounting::idle_time::Cause;
 use crate::accounting::obstacles::Obstacle;
+use crate::migration::to_host::family;
 use crate::tracer::Core;
 
 impl Placement {
@@ -54,7 +55,7 @@ impl Placement {
         self.sampler.note_stay(pid, cause);
     }
 
-    /// Tells the slots which nodes could have only all of the pool of process `worker`.
+    /// Tells the slots which nodes could have only all of the pool of process `worker`, and how well its memory compresses.
     pub(super) fn examine(&mut self, worker: i32) {
         let mut pool = self.pool_of(worker);
         pool.retain(|pid| *pid != worker);
@@ -69,7 +70,8 @@ impl Placement {
                 }
             }
         }
+        let compressed_away = family::compressed_away(worker).unwrap_or(0.0);
         self.sampler
-            .report(|slots, _| slots.examined(worker, isolated));
+            .report(|slots, _| slots.examined(worker, isolated, compressed_away));
     }
 }

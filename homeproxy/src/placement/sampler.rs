@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::choice::Birth;
-use cluster::explanation::Decision;
+use cluster::explanation::{Decision, Why};
 use cluster::learned::Usage;
 use cluster::program::{Executable, Program};
 use cluster::slots::{Slots, Step};
@@ -15,7 +15,7 @@ use node::resources::{cpus, io_calls, memory};
 use sys::proc_text::stat::{self, Field};
 use sys::thread::SMALL_STACK_BYTES;
 
-use super::{HOME, new_slots, node_id};
+use super::{HOME, new_slots, node_id, number};
 use crate::accounting::cpu_time::Accounts;
 use crate::accounting::idle_time::{Cause, IdleTime};
 use crate::accounting::profile::cpu_time_us;
@@ -36,6 +36,8 @@ const INTERVAL_MAX: Duration = Duration::from_millis(500);
 const WAITING_INTERVAL_MAX: Duration = Duration::from_secs(4);
 /// The lower bound in a job without slots, where no program waits for what a sample shows.
 const PLAIN_INTERVAL_MIN: Duration = Duration::from_millis(250);
+/// The same for a program that has got its node by its earlier runs.
+const KNOWN_INTERVAL_MIN: Duration = Duration::from_millis(120);
 /// Age from which the figures of a host's guests are asked for. Mostly the node daemon's looks have renewed them before.
 const GUESTS_AGE_MAX: Duration = Duration::from_millis(750);
 /// Most arguments that are read, more than the shape of a program needs.
@@ -69,6 +71,8 @@ pub(crate) struct Sampler {
     /// Whether steps have been planned since [`Sampler::take_news`].
     has_news: bool,
     idle: IdleTime,
+    /// The cores of the ssh hosts that are about to join.
+    expected: u32,
 }
 
 struct Watched {
@@ -103,6 +107,7 @@ impl Sampler {
             has_changed: false,
             has_news: false,
             idle: IdleTime::default(),
+            expected: 0,
         }
     }
 
@@ -132,6 +137,7 @@ impl Sampler {
     pub(crate) fn offered(&mut self, offered: &Offered) {
         let served = SERVED_OF_PROXY * cpu_time_us(std::process::id().cast_signed()) as f64 / 1e6;
         self.slots.remember(&offered.learned);
+        self.expected = offered.expected;
         self.report(|slots, _| slots.offer(&offered.offers, offered.terms, served));
         let hosts = offered
             .offers
@@ -149,10 +155,14 @@ impl Sampler {
         }
     }
 
-    /// Notes why hosts are idle now. So many cores are `expected` to join; `few` is why the job would have too few workers.
-    pub(crate) fn sample_idle_time(&mut self, expected: u32, few: Cause) {
-        let (now, expected) = (self.slots.occupancy(), f64::from(expected));
-        self.idle.was_parallel |= now.is_parallel;
+    /// Notes why hosts are idle now. `few` is why the job would have too few workers.
+    pub(crate) fn sample_idle_time(&mut self, few: Cause) {
+        if !self.gives_slots {
+            return;
+        }
+        let (now, expected) = (self.slots.occupancy(), f64::from(self.expected));
+        let name = |node| self.hosts.nodes.name(number(node));
+        self.idle.add_occupancy(self.began.elapsed(), &now, name);
         let mut missed = if now.is_home_full {
             now.cores_of_others
         } else {
@@ -165,6 +175,7 @@ impl Sampler {
             () if expected > now.idle_cores && self.hosts.demand.is_raised() => Cause::Logins,
             () if let Some(stays) = stays => stays,
             () if missed > now.idle_cores => Cause::HostsAreBusy,
+            () if now.wasted.as_ref().is_some_and(|it| it.0 == Why::Helper) => Cause::MakesCalls,
             () if now.is_home_full => Cause::HomeIsBusy,
             () => {
                 // Whoever else uses the hosts, this job would have left them idle.
@@ -304,6 +315,7 @@ impl Sampler {
     fn next_sample(&self, pid: i32, since: Instant, now: Instant) -> Instant {
         let returns = self.slots.returns_from(pid).map(|from| self.began + from);
         let least = match self.gives_slots || returns.is_some() {
+            true if returns.is_none() && self.slots.is_known(pid) => KNOWN_INTERVAL_MIN,
             true => INTERVAL_MIN,
             false => PLAIN_INTERVAL_MIN,
         };
@@ -387,7 +399,7 @@ impl Sampler {
             .slots
             .usage(pid)
             .is_some_and(|last| usage.cpu != last.cpu);
-        if has_run && usage.cpu >= MEASURED_FROM_SECONDS {
+        if has_run && (usage.cpu >= MEASURED_FROM_SECONDS || self.slots.is_newborn(pid)) {
             usage.memory = memory::resident(pid.cast_unsigned()).unwrap_or(0);
         }
         let runnable = (has_run && threads.len() > 1).then(|| cpus::runnable_threads(pid));

@@ -166,6 +166,7 @@ fn compare_builds(seed: u64) {
                 files: 20 * cores,
                 seconds,
                 helpers,
+                ..Build::default()
             }];
             let time = |machines: &[Machine]| {
                 let scenario = Scenario {

@@ -71,7 +71,7 @@ fn decide(change: impl FnOnce(&mut Case)) -> (NodeId, Why) {
     let (mut nodes, none) = (Nodes::new(HOME, case.options), &Counts::default());
     nodes.offer(
         &case.loads.map(|load| Offer::new(load, case.link)),
-        none,
+        [none; 2],
         false,
     );
     let Case {
@@ -94,7 +94,10 @@ fn decide(change: impl FnOnce(&mut Case)) -> (NodeId, Why) {
         pool: none,
     };
     match choose(&request, &nodes, Duration::ZERO) {
-        it if it.node != here && request.is_running() && paying([&it.figures].into_iter()) == 0 => {
+        it if it.node != here
+            && request.is_running()
+            && paying([&it.figures].into_iter(), false) == 0 =>
+        {
             (here, Why::Short)
         }
         it => (it.node, it.why),

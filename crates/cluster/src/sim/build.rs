@@ -1,16 +1,17 @@
-//! Parallel builds: jobs whose compilers are placed by the product's [`Slots`](crate::slots::Slots).
+//! Parallel builds, batches and pools: jobs whose processes are placed by the product's [`Slots`](crate::slots::Slots).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::choice::Birth;
+use crate::link::Traffic;
 use crate::program::Program;
 use crate::random::Random;
 use crate::sim::jobs::JobKey;
 use crate::sim::process::Process;
 use crate::sim::scenario::{Job, Need};
 use crate::sim::world::{Event, Nanos, SECOND, World};
-use crate::slots::spare_work;
+use crate::slots::Pid;
 
 /// Time at which builds begin: the nodes know of each other by then.
 pub(super) const BEGINS: Nanos = 5 * SECOND;
@@ -21,8 +22,23 @@ pub(super) const SPREAD: f64 = 0.5;
 /// Interval at which a build samples its processes.
 const SAMPLE_EVERY: Nanos = SECOND / 20;
 
+/// The process that starts all others.
+const DRIVER: Pid = Pid::MAX;
+
+/// How a job starts its processes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Starts {
+    /// A program for each token.
+    #[default]
+    Make,
+    /// All programs at once, as a shell does with `&`.
+    Batch,
+    /// It forks all of them at once.
+    Pool,
+}
+
 /// A build under `-j`, on hosts that have cached its files.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct Build {
     /// Node on which it is started.
     pub home: u32,
@@ -32,6 +48,10 @@ pub struct Build {
     pub seconds: f64,
     /// CPU time at home for the small programs around each, such as make, a shell and the assembler.
     pub helpers: f64,
+    /// Round trips of a compiler on a host, for each second of CPU time.
+    pub round_trips: f64,
+    /// How they are started.
+    pub starts: Starts,
 }
 
 /// A build in progress.
@@ -40,6 +60,7 @@ pub(crate) struct Building {
     /// Of its own, so that the compilers are the same on any cluster.
     random: Random,
     begun: usize,
+    ended: usize,
     running: BTreeSet<u32>,
 }
 
@@ -49,13 +70,24 @@ impl Building {
             build,
             random: Random::new(seed),
             begun: 0,
+            ended: 0,
             running: BTreeSet::new(),
         }
     }
 }
 
-fn compiler() -> Program {
-    Program::new(b"cc1", &["file.c"])
+impl Build {
+    /// The program of its compilers or workers.
+    pub fn program(&self) -> Program {
+        match self.starts {
+            Starts::Pool => driver().forked(),
+            _ => Program::new(b"cc1", &["file.c"]),
+        }
+    }
+}
+
+fn driver() -> Program {
+    Program::new(b"make", &["all"])
 }
 
 /// An event of a build.
@@ -73,28 +105,38 @@ impl World {
             BuildEvent::Sample => self.sample_build(index),
             BuildEvent::Executed(process) => {
                 self.builds[index].running.insert(process);
-                (self.scheduler(job).slots).executed(
-                    process.cast_signed(),
-                    compiler(),
-                    &Birth::default(),
-                    now,
-                );
+                let (build, pid) = (self.builds[index].build, process.cast_signed());
+                let slots = &mut self.scheduler(job).slots;
+                slots.forked(pid, DRIVER);
+                match build.starts {
+                    Starts::Pool => self.start_on(process, build.home),
+                    _ => _ = slots.executed(pid, build.program(), &Birth::default(), now),
+                }
             }
             BuildEvent::Ended(process) => {
                 self.builds[index].running.remove(&process);
                 self.sample(process);
                 self.scheduler(job).slots.ended(process.cast_signed());
-                self.begin_file(index);
+                self.builds[index].ended += 1;
             }
         }
+        let room = self.scheduler(job).slots.room(None, now).unwrap_or(1);
+        let Building {
+            build,
+            begun,
+            ended,
+            ..
+        } = self.builds[index];
+        let until = match build.starts {
+            Starts::Make => build.files.min(ended + room.max(1) as usize),
+            _ => build.files,
+        };
+        (begun..until).for_each(|_| self.begin_file(index));
         self.take_steps(job);
     }
 
     fn sample_build(&mut self, index: usize) {
         let (job, home) = (JobKey::Build(index), self.builds[index].build.home);
-        let alive = Vec::from_iter(
-            (0..self.nodes.len() as u32).filter(|node| self.nodes[*node as usize].alive),
-        );
         if self.now == BEGINS {
             self.begin_job(job, home);
         }
@@ -102,11 +144,16 @@ impl World {
             self.renew_offers(job);
         }
         if self.now == BEGINS {
-            for node in alive {
-                let cores = self.nodes[node as usize].machine.cores.into();
-                let tokens = cores + if node == home { 0 } else { spare_work(cores) };
-                (0..tokens).for_each(|_| self.begin_file(index));
-            }
+            let (birth, now) = (
+                Birth {
+                    drives: true,
+                    ..Birth::default()
+                },
+                self.time(),
+            );
+            self.scheduler(job)
+                .slots
+                .executed(DRIVER, driver(), &birth, now);
         }
         for process in self.builds[index].running.clone() {
             self.sample(process);
@@ -117,29 +164,27 @@ impl World {
         );
     }
 
-    /// Runs the helpers of the next file, if one is left, and then its compiler.
+    /// Runs the helpers of the next file, and then its compiler.
     fn begin_file(&mut self, index: usize) {
         let building = &mut self.builds[index];
-        let Build {
+        let build @ Build {
             home,
-            files,
             seconds,
             helpers,
+            ..
         } = building.build;
-        if building.begun == files {
-            return;
-        }
         building.begun += 1;
         let cpu = seconds * building.random.around_one(SPREAD);
         let need = Need {
             cpu,
             memory: (cpu.min(1.0) * GROWTH) as u64,
+            traffic: Traffic::of_round_trips(build.round_trips),
             ..Need::default()
         };
         let job = Job {
             at: Duration::from_nanos(self.now),
             home,
-            program: compiler(),
+            program: build.program(),
             need,
         };
         let process = self.processes.len() as u32;

@@ -43,6 +43,7 @@ fn build_seconds(compilers: Compilers, machines: Vec<Machine>, link: Link) -> f6
             files,
             seconds: compilers.cpu / files as f64 / mean_by_median,
             helpers: compilers.helpers_cpu / files as f64,
+            ..Build::default()
         }],
         ..Plan::default()
     };

@@ -8,7 +8,6 @@ use crate::grants::{self, Answer};
 use crate::learned::{Entry, Record, Run, Usage};
 use crate::link::{Links, Traffic};
 use crate::load::{Known, NodeId};
-use crate::nodes::Terms;
 use crate::program::Executable;
 use crate::sim::process::Fate;
 use crate::sim::scenario::Job;
@@ -221,10 +220,9 @@ impl World {
             )
         };
         let (offers, version) = (Vec::from_iter(known.iter().map(offer)), ledger.version());
+        let terms = self.scenario.terms;
         let scheduler = self.scheduler(job);
-        scheduler
-            .slots
-            .offer(&offers, Terms::default(), scheduler.served);
+        scheduler.slots.offer(&offers, terms, scheduler.served);
         scheduler.offered = (now, version);
     }
 
@@ -248,7 +246,9 @@ impl World {
                     self.push(ready, Event::Prepared(job, node, executable));
                 }
                 Step::Examine(pid) => {
-                    self.scheduler(job).slots.examined(pid, Default::default());
+                    self.scheduler(job)
+                        .slots
+                        .examined(pid, Default::default(), 0.0);
                     self.take_steps(job);
                 }
                 Step::Move(moves) => self.claim(job, &moves),

@@ -82,17 +82,17 @@ impl Node {
         self.running.iter().filter(own).count()
     }
 
-    pub(super) fn shares_now(&self, node: u32, processes: &[Process]) -> Shares {
+    /// Returns the present shares, and those with only one guest.
+    pub(super) fn shares_now(&self, node: u32, processes: &[Process]) -> [Shares; 2] {
         let own = self.own(node, processes);
-        let shares = self.shares(own, self.running.len() - own);
-        if self.over(processes) {
+        let slower = if self.over(processes) { THRASHING } else { 1.0 };
+        [self.running.len() - own, 1].map(|guests| {
+            let shares = self.shares(own, guests);
             Shares {
-                own: shares.own / THRASHING,
-                guest: shares.guest / THRASHING,
+                own: shares.own / slower,
+                guest: shares.guest / slower,
             }
-        } else {
-            shares
-        }
+        })
     }
 
     /// Takes the measurements up to this moment: nothing has changed since the last.

@@ -114,11 +114,11 @@ impl Process {
     }
 
     /// CPU time that the process gets in a second, at reference speed.
-    pub(super) fn rate(&self, node: u32, shares: Shares, topology: &Topology) -> f64 {
+    pub(super) fn rate(&self, node: u32, [shares, lone]: [Shares; 2], topology: &Topology) -> f64 {
         if node == self.job.home {
-            shares.own
-        } else {
-            1.0 / (1.0 / shares.guest + self.waiting(node, topology))
+            return shares.own;
         }
+        // While it waits for home, other guests have its core.
+        (1.0 / (1.0 / lone.guest + self.waiting(node, topology))).min(shares.guest)
     }
 }

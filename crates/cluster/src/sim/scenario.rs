@@ -6,6 +6,7 @@ use rand::RngExt;
 
 use crate::link::Traffic;
 use crate::load::Features;
+use crate::nodes::Terms;
 use crate::program::Program;
 use crate::random::{Random, below};
 use crate::sim::build::Build;
@@ -19,6 +20,8 @@ const PROGRAMS_OF_A_NODE: usize = 6;
 /// Parameters of a simulation.
 #[derive(Debug, Clone, Copy)]
 pub struct Scenario {
+    /// What the configuration of each home allows.
+    pub terms: Terms,
     /// How many nodes.
     pub nodes: usize,
     /// Time in which programs arrive; the simulation continues until they are done …
@@ -47,6 +50,7 @@ impl Scenario {
     /// The defaults: a busy local network without failures.
     pub fn new(nodes: usize, seed: u64) -> Scenario {
         Scenario {
+            terms: Terms::default(),
             nodes,
             arrivals: Duration::from_secs(300),
             until: Duration::from_secs(1500),

@@ -46,7 +46,7 @@ pub fn predict(run: &Measured, laptop: u32, server: u32) -> Option<Prediction> {
     };
     let rate = |units: u32, busy_seconds: f64| f64::from(units) * run.ideal_seconds / busy_seconds;
     let serial = |seconds: fn(&Width) -> f64| rate(1, run.width.as_ref().map_or(0.0, seconds));
-    let processes = server + spare_work(server);
+    let processes = server + spare_work(server, 0.0);
     let by_server = rate(server, run.hosts_cpu).min(rate(processes, process_seconds));
     let by_link = rate(1, run.traffic.outbound / link.outbound)
         .min(rate(1, run.traffic.inbound / link.inbound));

@@ -68,6 +68,8 @@ pub(super) struct Process {
     pub(super) unfit: Vec<NodeId>,
     /// Whether it shares memory with a [tied pool](super::tied_pools).
     pub(super) is_tied: bool,
+    /// Share of its memory that compression spares; `None`: it has not been examined.
+    pub(super) compressed_away: Option<f64>,
 
     /// What it has used by its last sample. The traffic is that on its present node.
     pub(super) usage: Usage,
@@ -156,7 +158,12 @@ impl Process {
     }
 
     pub(super) fn computes(&self) -> bool {
-        self.usage.computes() && !self.drives()
+        (self.usage.computes() || self.is_newborn()) && !self.drives()
+    }
+
+    /// Whether it is a fork that is expected to compute, and has had no time to show that.
+    pub(super) fn is_newborn(&self) -> bool {
+        self.is_admitted && !self.has_executed && self.work < STARTED_SECONDS
     }
 
     /// Threads that compute. One that is runnable in a single sample may only have woken up.
@@ -204,7 +211,7 @@ impl Process {
         let is_due = |told: Usage| {
             self.work + usage.cpu - self.usage.cpu >= told.cpu + ESTIMATE_EVERY_SECONDS
         };
-        usage.may_compute()
+        (usage.may_compute() || self.is_newborn())
             && match self.state {
                 State::Placed => !self.usage.may_compute() || self.told.is_none_or(is_due),
                 State::Driver => false,
@@ -262,6 +269,7 @@ impl Process {
         };
         let usual = typical.filter(|run| work <= USUAL * run.usage.cpu);
         match route {
+            _ if let Some(run) = typical.filter(|_| self.is_newborn()) => rate = run.usage.rate(),
             // Programs read their inputs first, and the first on a host fills its caches: early samples overstate the traffic.
             Some(route) => {
                 let cold = route.cold_round_trips();

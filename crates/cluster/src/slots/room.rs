@@ -59,12 +59,14 @@ impl Slots {
         let need = living.max(ended.unwrap_or(0) as f64).max(1.0);
         let charged = |it: &Process| need.min(it.grown[1].max(it.reserved.unsigned_abs()) as f64);
         let held = Counts::of(workers.map(|it| (it.node, charged(it))));
+        let (guests, busy) = (self.held(), self.busy());
         let room_on = |node| {
             let cores = nodes.cores(node) as u32;
+            let waits = guests.on(node) / busy.on(node).max(f64::EPSILON) - 1.0;
             let slots = match node == nodes.home {
                 true if nodes.options.spares_home && nodes.open(now).count() > 1 => 0,
                 true => given.unwrap_or(cores),
-                false => given.unwrap_or(cores + spare_work(cores)),
+                false => given.unwrap_or(cores + spare_work(cores, waits)),
             };
             slots.min((nodes.spare_memory(node, held.on(node)) / need) as u32)
         };

@@ -14,7 +14,9 @@ use crate::grants::Claim;
 use crate::learned::Usage;
 use crate::load::NodeId;
 use crate::nodes::Counts;
-use crate::tuning::{LONG_SECONDS, PAUSE_MIN, ROUND, SLOWEST_HOST, STARTED_SECONDS, WORKS_SECONDS};
+use crate::tuning::{
+    COMPRESSED_AWAY, LONG_SECONDS, PAUSE_MIN, ROUND, SLOWEST_HOST, STARTED_SECONDS, WORKS_SECONDS,
+};
 
 /// A running process that is to move.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -211,6 +213,9 @@ impl Slots {
             is_job_placing: now < self.placing_until,
             is_measured: process.node != self.nodes.home || process.last_stay.is_some(),
             growth: process.growth(),
+            // Only a process at home can be examined before it moves.
+            compressed_away: (process.compressed_away)
+                .unwrap_or(COMPRESSED_AWAY * f64::from(process.node == self.nodes.home)),
         }
     }
 
@@ -288,12 +293,21 @@ impl Slots {
         let is_optional = |it: &Decision| it.node != here && it.why != Why::JobNode;
         let processes = || plan.iter().map(|(pid, _)| &self.processes[pid]);
         let has_shown = processes().map(|it| it.work).sum::<f64>() >= STARTED_SECONDS
-            || processes().any(|it| self.proved(it).is_some());
+            || processes().any(|it| it.is_newborn() || self.proved(it).is_some());
         // A guest that only waits for home uses no CPU time.
-        let has_shown = has_shown || plan.iter().any(|(_, it)| it.why == Why::Forwarding);
+        let only_waits = plan.iter().any(|(_, it)| it.why == Why::Forwarding);
         let optional = plan.iter().filter(|(_, it)| is_optional(it)).take(moves);
-        let going = match has_shown {
-            true => choice::paying(optional.map(|(_, it)| &it.figures)),
+        // Files go ahead at no such risk, and serve the next run, too.
+        let may_end = optional.clone().any(|(pid, decision)| {
+            let program = self.processes[pid].program;
+            let is_known = self
+                .kinds
+                .typical(program)
+                .is_some_and(|it| it.usage.may_compute());
+            !is_known && !only_waits && self.nodes.has_files(decision.node, program.executable())
+        });
+        let going = match has_shown || only_waits {
+            true => choice::paying(optional.map(|(_, it)| &it.figures), may_end),
             false => 0,
         };
         if going < moves {
@@ -310,6 +324,20 @@ impl Slots {
         let executable = program.executable();
         let (mut going, staying): (Vec<_>, Vec<_>) =
             plan.into_iter().partition(|(_, it)| it.node != here);
+        let is_crowded = self.held().on(here) > self.nodes.cores(here);
+        let holders = staying.iter().filter(|(pid, _)| self.cores(*pid) > 0.0);
+        let objection = holders.map(|(_, it)| it.why).next();
+        match going.is_empty() {
+            true => self.objection = objection.filter(|_| is_crowded).unwrap_or(self.objection),
+            false => self.objection = Why::InTransit,
+        }
+        if let Some((pid, _)) = going.iter().find(|(_, it)| it.why != Why::JobNode)
+            && here == self.nodes.home
+            && self.examined.insert(pool)
+        {
+            steps.push(Step::Examine(*pid));
+            return false;
+        }
         let hosts = going.iter().filter(|(_, it)| it.why != Why::JobNode);
         let mut unready = BTreeSet::from_iter(hosts.map(|(_, it)| it.node));
         unready.retain(|node| !self.prepare(*node, executable, now, steps));
@@ -318,16 +346,10 @@ impl Slots {
                 .is_some_and(|since| now >= since + SLOWEST_HOST)
         };
         if !unready.iter().all(is_slow) {
+            self.objection = Why::Waits;
             return false;
         }
         going.retain(|(_, it)| !unready.contains(&it.node));
-        if let Some((pid, _)) = going.iter().find(|(_, it)| it.why != Why::JobNode)
-            && here == self.nodes.home
-            && self.examined.insert(pool)
-        {
-            steps.push(Step::Examine(*pid));
-            return false;
-        }
 
         let is_spared = here == self.nodes.home && self.nodes.options.spares_home;
         let is_final = |why| {
@@ -342,10 +364,7 @@ impl Slots {
                 .filter(|(_, it)| !has_slot && is_final(it.why)),
         );
         // Workers that crowd their node are planned anew as a whole, with the next host that comes.
-        if going.is_empty()
-            && !settling.is_empty()
-            && (is_spared || self.held().on(here) > self.nodes.cores(here))
-        {
+        if going.is_empty() && (is_spared || is_crowded) {
             settling.clear();
         }
         for (pid, _) in &settling {
@@ -365,7 +384,7 @@ impl Slots {
     fn depart(&mut self, pid: Pid, decision: Decision, is_first: bool, now: Duration) -> Move {
         let (home, process) = (self.nodes.home, &self.processes[&pid]);
         let (from, former_state, usage) = (process.node, process.state, process.usage);
-        let is_home_free = self.held().on(home) + self.nodes.others(home) < self.nodes.cores(home);
+        let is_home_free = self.nodes.idle_cores(home, &self.held()) > 0.0;
         let is_free = former_state != State::Placed
             || decision.why == Why::SparesHome
             || process.moves <= 1

@@ -11,10 +11,11 @@ use crate::choice::{self, Birth, Nature, Request, Stage};
 use crate::explanation::{Decision, Figures, Why};
 use crate::grants::Claim;
 use crate::learned::Usage;
+use crate::link::Traffic;
 use crate::load::NodeId;
 use crate::nodes::Counts;
 use crate::program::{Executable, Program};
-use crate::tuning::{LONG_SECONDS, PLACING_FOR};
+use crate::tuning::{GAP, LONG_SECONDS, PATIENCE, PLACING_FOR, SPARE_WORK};
 
 /// Most waiting processes for which hosts are prepared at once. Each is compared with all nodes at each event.
 const EXAMINED_MAX: usize = 32;
@@ -23,7 +24,7 @@ const EXAMINED_MAX: usize = 32;
 struct Pass {
     /// The slots that are held.
     held: Counts,
-    /// The same, and those that the processes ahead in the queue wait for.
+    /// The cores that they keep busy, and those that the processes ahead in the queue wait for.
     taken: Counts,
     /// The workers of each pool, counted in that way.
     pools: HashMap<Pool, Counts>,
@@ -86,6 +87,9 @@ impl Slots {
         let node = prescribed.map_or(self.nodes.home, |(node, _)| node);
         let process = Process::executing(program, node, self.remove(pid, false));
         self.processes.insert(pid, process);
+        if self.is_worker(program.forked()) {
+            self.foreseen.insert(program.executable());
+        }
         let Some((node, why)) = prescribed else {
             self.put_back(pid);
             return None;
@@ -145,6 +149,7 @@ impl Slots {
                 Expected::MakesCalls(usage) => {
                     let pass = pass.get_or_insert_with(|| self.begin_pass());
                     let starts = self.take_room_at_home(pid, usage, pass, may_wait, now);
+                    self.objection = Why::Helper;
                     starts.then(|| self.choose_without_slot(Nature::Helper, now))
                 }
                 Expected::Computes(usage) => {
@@ -163,6 +168,7 @@ impl Slots {
                 Some(_) if self.is_waiting(pid) => self.set_state(pid, State::Unplaced, Some(now)),
                 Some(_) => {
                     self.placing_until = now + PLACING_FOR;
+                    self.has_successors |= self.freed.take().is_some();
                     self.note_start(pid, now);
                 }
             }
@@ -204,12 +210,44 @@ impl Slots {
         (self.probes.iter().filter(is_same).count() as f64) < self.nodes.cores(self.nodes.home)
     }
 
+    pub(super) fn renew_patience(&mut self, now: Duration) {
+        let (home, busy) = (self.nodes.home, self.held());
+        if self.home_idle.is_some_and(|since| now >= since + GAP) {
+            self.home_full = now;
+        }
+        let is_idle = self.nodes.idle_cores(home, &busy) >= 1.0;
+        self.home_idle = self.home_idle.or(Some(now)).filter(|_| is_idle);
+        self.nodes.patience = PATIENCE * now.saturating_sub(self.home_full).as_secs_f64();
+    }
+
+    /// Returns the share of a core of `node` that a program with this `usage` adds to those that are `busy`. Its waits for home
+    /// leave a core to others only until the node is full.
+    fn share_of_core(&self, usage: &Usage, node: NodeId, busy: &Counts) -> f64 {
+        let route = self.nodes.route(node);
+        let route = route.filter(|_| busy.on(node) < self.nodes.cores(node));
+        // More guests would not get their data any sooner.
+        let round_trips = Traffic::of_round_trips(usage.traffic.round_trips);
+        let waits = route.map_or(0.0, |it| it.starting() + it.waiting(&round_trips));
+        1.0 / (1.0 + (waits / usage.cpu.max(f64::EPSILON)).min(SPARE_WORK.1))
+    }
+
+    /// Returns the cores that the job keeps busy on each node.
+    pub(super) fn busy(&self) -> Counts {
+        let mut busy = Counts::default();
+        for it in self.processes.values().filter(|it| it.holds_slot()) {
+            let typical = self.kinds.typical(it.program).map(|run| run.usage);
+            let usual = typical.filter(|usage| usage.cpu >= it.work);
+            let share = usual.map_or(1.0, |usage| self.share_of_core(&usage, it.node, &busy));
+            busy.add(it.node, it.threads() * share);
+        }
+        busy
+    }
+
     fn begin_pass(&self) -> Pass {
-        let held = self.count_slots(Process::holds_slot);
         let holders = self.processes.values().filter(|it| it.holds_slot());
         Pass {
-            taken: held.clone(),
-            held,
+            taken: self.busy(),
+            held: self.held(),
             pools: HashMap::new(),
             commands: holders.filter_map(|holder| holder.command).collect(),
             awaiting_hosts: 0,
@@ -232,12 +270,17 @@ impl Slots {
         let decision = self.choose_slot(pid, usage, pass, now);
         let node = decision.node;
         if node == self.nodes.home {
+            if pass.held.on(node) >= self.nodes.cores(node) {
+                self.objection = decision.why;
+            }
             if !self.take_room_at_home(pid, usage, pass, may_wait, now) {
                 return None;
             }
         } else {
-            pass.taken.add(node, 1.0);
+            pass.taken
+                .add(node, self.share_of_core(&usage, node, &pass.taken));
             if !self.prepare(node, self.processes[&pid].program.executable(), now, steps) {
+                self.objection = Why::Waits;
                 pass.awaiting_hosts += 1;
                 return None;
             }

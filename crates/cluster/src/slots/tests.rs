@@ -4,7 +4,7 @@ use super::*;
 use crate::choice::Birth;
 use crate::link::{Link, Traffic};
 use crate::load::Load;
-use crate::tuning::{IDLE_AFTER, PLACING_FOR};
+use crate::tuning::{IDLE_AFTER, PAUSE_MIN, PLACING_FOR};
 
 const HOME: NodeId = NodeId(0);
 const NOW: Duration = Duration::from_secs(1);
@@ -102,7 +102,8 @@ impl Job {
         let mut steps = self.0.steps(|_| false, now);
         while let Some(at) = steps.iter().position(|it| matches!(it, Step::Examine(_))) {
             if let Step::Examine(pid) = steps.remove(at) {
-                self.0.examined(pid, isolated.iter().copied().collect());
+                self.0
+                    .examined(pid, isolated.iter().copied().collect(), 0.0);
                 steps.extend(self.0.steps(|_| false, now));
             }
         }
@@ -286,8 +287,12 @@ fn some_workers_leave_if_the_link_is_too_slow_for_all() {
         ..computed(1.0)
     };
     (2..10).for_each(|pid| job.0.sampled(pid, usage, || true, NOW));
-    let leaving = job.moves_at(NOW).len();
-    assert!((1..7).contains(&leaving), "{leaving}");
+    let mut leaving = |compressed_away| {
+        job.0.examined(2, BTreeSet::new(), compressed_away);
+        job.moves_at(NOW).len()
+    };
+    assert!((1..7).contains(&leaving(0.0)));
+    assert_eq!(leaving(0.9), 7);
 }
 
 #[test]
@@ -355,14 +360,11 @@ fn only_a_free_slot_is_worth_a_move_and_only_when_no_program_is_about_to_take_it
     };
     (2..7).for_each(|pid| _ = job.compute(pid, 2.0));
     for pid in on(&job, 1) {
-        assert!(job.moves_at(NOW + PLACING_FOR).is_empty());
+        assert!(job.moves_at(NOW + PAUSE_MIN).is_empty());
         job.0.ended(pid);
     }
     assert!(job.moves_at(NOW).is_empty());
-    assert_eq!(
-        job.moves_at(NOW + PLACING_FOR),
-        [(on(&job, 2)[0], NodeId(1))]
-    );
+    assert_eq!(job.moves_at(NOW + PAUSE_MIN), [(on(&job, 2)[0], NodeId(1))]);
 }
 
 #[test]

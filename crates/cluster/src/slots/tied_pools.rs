@@ -18,8 +18,8 @@ use crate::tuning::STAYS;
 
 impl Slots {
     /// [`Step::Examine`](super::Step::Examine) is done: the pool of process `pid` could have only all of its workers on each of the
-    /// `isolated` nodes.
-    pub fn examined(&mut self, pid: Pid, isolated: BTreeSet<NodeId>) {
+    /// `isolated` nodes, and this share of their memory is `compressed_away`.
+    pub fn examined(&mut self, pid: Pid, isolated: BTreeSet<NodeId>, compressed_away: f64) {
         let Some(pool) = self.processes.get(&pid).map(Process::pool) else {
             return;
         };
@@ -27,6 +27,7 @@ impl Slots {
             // Later workers inherit it from their parent.
             if process.pool() == pool || Some(*pid) == pool.0 {
                 process.is_tied = !isolated.is_empty();
+                process.compressed_away = Some(compressed_away);
             }
         }
         if !isolated.is_empty() {

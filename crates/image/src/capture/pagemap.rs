@@ -13,6 +13,9 @@ use crate::capture::maps::Line;
 use crate::page_runs;
 use crate::schema::{PAGE_BYTES, PageRun};
 
+/// A kind of page beside those that the kernel's scan tells: only one process maps it.
+const EXCLUSIVE: u64 = 1 << 63;
+
 /// Pages found in a private mapping.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Written {
@@ -103,16 +106,16 @@ impl PageMap {
         })
     }
 
-    /// Whether one of these pages, of which there are few, is shared copy-on-write with another process.
-    pub(crate) fn has_inherited(&self, run: PageRun) -> bool {
-        const IS_PRESENT: u64 = 1 << 63;
-        const IS_FILE_OR_EXCLUSIVE: u64 = 1 << 61 | 1 << 56;
-        let mut entries = vec![0u64; run.count as usize];
-        let read = self
-            .pages
-            .read_at(entries.as_mut_bytes(), run.start / PAGE_BYTES * 8);
-        let is_inherited = |entry: &u64| entry & (IS_PRESENT | IS_FILE_OR_EXCLUSIVE) == IS_PRESENT;
-        read.is_ok() && entries.iter().any(is_inherited)
+    /// Returns those of these pages that other processes have, too, by copy-on-write. Of swapped pages that is not known.
+    pub(crate) fn inherited(&self, run: PageRun) -> Vec<PageRun> {
+        let mut runs = Vec::new();
+        // Fails if the process has ended.
+        let _ = self.read(run.start, run.end(), |page, _, kinds| {
+            if kinds & (PRESENT | SWAPPED) != 0 && kinds & (FILE | EXCLUSIVE) == 0 {
+                page_runs::append(&mut runs, page);
+            }
+        });
+        runs
     }
 
     /// Returns present pages, except those of the kinds `but`.
@@ -160,15 +163,16 @@ impl PageMap {
     /// Reads page by page, for kernels before 6.7.
     fn read(&self, start: u64, end: u64, mut tell: impl FnMut(u64, u64, u64)) -> io::Result<()> {
         /// Bits of an entry, and their meaning.
-        const BITS: [(u64, u64); 4] = [
+        const BITS: [(u64, u64); 5] = [
             (1 << 63, PRESENT),
             (1 << 62, SWAPPED),
             (1 << 61, FILE),
             (1 << 58, GUARD),
+            (1 << 56, EXCLUSIVE),
         ];
-        let mut buffer = vec![0u64; 8 * 1024];
         let mut page = start / PAGE_BYTES;
         let last = end / PAGE_BYTES;
+        let mut buffer = vec![0u64; last.saturating_sub(page).min(8 * 1024) as usize];
         while page < last {
             let count = ((last - page) as usize).min(buffer.len());
             let got = self

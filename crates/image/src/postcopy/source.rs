@@ -143,7 +143,7 @@ impl<'a> Source<'a> {
     /// faster, but pins each page, for which Linux 5.19 and later give the process a copy of its own.
     fn read_inherited(&self, run: PageRun, into: &mut [u8]) -> Option<usize> {
         let page_map = self.page_map.get_or_init(|| PageMap::of(self.pid).ok());
-        if !page_map.as_ref()?.has_inherited(run) {
+        if page_map.as_ref()?.inherited(run).is_empty() {
             return None;
         }
         self.memory().ok()?.read_at(into, run.start).ok()

@@ -15,6 +15,8 @@ const FIRST_ROUND_TRIPS: f64 = 10.0;
 const STREAMS_END: i32 = 8;
 /// Calls that the kernel serves in a clock tick of system time, such as stat and open.
 const CALLS_IN_TICK: f64 = 2000.0;
+/// The flag of a process that has executed no program since its fork: `PF_FORKNOEXEC`.
+const FORKED: u32 = 0x40;
 
 /// Returns the traffic of process `pid` so far; none of one that is not for us to see.
 pub fn at_home(pid: i32) -> Traffic {
@@ -24,12 +26,16 @@ pub fn at_home(pid: i32) -> Traffic {
     let streamed: f64 = (0..STREAMS_END)
         .map(|fd| read_of(&FdInfo::of(pid, fd).unwrap_or_default()))
         .sum();
-    let of_thread = |tid| counted(&read(format!("task/{tid}/io")), streamed);
+    let stat = read("stat".to_owned());
+    let is_fork = Stat::of(&stat)
+        .get(Field::Flags)
+        .is_some_and(|flags: u32| flags & FORKED != 0);
+    let of_thread = |tid| counted(&read(format!("task/{tid}/io")), streamed, is_fork);
     let counted = threads
         .into_iter()
         .map(of_thread)
         .fold(Traffic::default(), |sum, one| sum + one);
-    counted + Traffic::of_round_trips(uncounted(&read("stat".to_owned())))
+    counted + Traffic::of_round_trips(uncounted(&stat))
 }
 
 /// Position of a descriptor that only reads.
@@ -38,8 +44,8 @@ fn read_of(info: &FdInfo) -> f64 {
     info.position().filter(|_| only_reads).unwrap_or(0) as f64
 }
 
-/// Traffic of reads and writes; `streamed` bytes came from files that are still open.
-fn counted(io: &str, streamed: f64) -> Traffic {
+/// Traffic of reads and writes; `streamed` bytes came from files that are still open. A fork has no start.
+fn counted(io: &str, streamed: f64, is_fork: bool) -> Traffic {
     let count = |name: &str| {
         let line = io.lines().find_map(|line| line.strip_prefix(name));
         line.and_then(|count| count.trim().parse::<u64>().ok())
@@ -52,7 +58,10 @@ fn counted(io: &str, streamed: f64) -> Traffic {
     }
     let calls = reads + count("syscw:");
     Traffic {
-        round_trips: calls.min(FIRST_ROUND_TRIPS) + (calls - FIRST_CALLS).max(0.0),
+        round_trips: match is_fork {
+            true => calls,
+            false => calls.min(FIRST_ROUND_TRIPS) + (calls - FIRST_CALLS).max(0.0),
+        },
         outbound,
         inbound: count("wchar:"),
     }
@@ -79,6 +88,7 @@ mod tests {
             counted(
                 &format!("rchar: {bytes}\nwchar: 20\nsyscr: 1600\nsyscw: 4\n"),
                 streamed,
+                false,
             )
         };
         assert_eq!(
@@ -90,7 +100,9 @@ mod tests {
         let streamed =
             read_of("pos:\t13107200\nflags:\t0104000\n") + read_of("pos:\t9\nflags:\t0100001\n");
         assert_eq!(io(1600 * 8192, streamed).round_trips, 10.0);
-        assert_eq!(counted("syscr: x", 0.0), Traffic::default());
+        assert_eq!(counted("syscr: x", 0.0, false), Traffic::default());
+        let few = |is_fork| counted("rchar: 90\nsyscr: 90\nsyscw: 30\n", 0.0, is_fork).round_trips;
+        assert_eq!([few(false), few(true)], [10.0, 120.0]);
     }
 
     #[test]

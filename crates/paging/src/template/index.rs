@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use image::page_runs;
+use image::page_runs::{self, append};
 use image::postcopy::source::Source;
 use image::schema::{PAGE_BYTES, PageRun};
 use image::template::slices;
@@ -33,16 +33,6 @@ impl Index {
             key: LessSafeKey::new(key),
             digests: BTreeMap::new(),
         })
-    }
-
-    /// Makes that of these pages of process `pid`.
-    ///
-    /// # Errors
-    /// The process has ended.
-    pub fn of_process(pid: i32, runs: &[PageRun]) -> io::Result<Index> {
-        let mut index = Index::new()?;
-        visit(pid, runs, |at, page| index.insert(page_at(at), Some(page)))?;
-        Ok(index)
     }
 
     fn digest(&self, page: &[u8]) -> Option<Digest> {
@@ -71,7 +61,8 @@ impl Index {
         }
     }
 
-    pub(super) fn pages(&self) -> Vec<PageRun> {
+    /// Returns its pages.
+    pub fn pages(&self) -> Vec<PageRun> {
         let mut runs = Vec::new();
         self.digests.keys().for_each(|at| append(&mut runs, *at));
         runs
@@ -88,7 +79,14 @@ impl Index {
     /// The process has ended.
     pub fn equal_in_process(&self, pid: i32, runs: &[PageRun]) -> io::Result<Vec<PageRun>> {
         let (known, mut equal) = (page_runs::common(runs, &self.pages()), Vec::new());
-        visit(pid, &known, |at, page| self.compare(at, page, &mut equal))?;
+        let (mut source, mut addresses) = (Source::new(pid, &known), addresses(&known));
+        let mut contents = Vec::new();
+        while source.contents(&mut contents)? {
+            for (page, at) in contents.chunks_exact(PAGE).zip(&mut addresses) {
+                self.compare(at, page, &mut equal);
+            }
+            contents.clear();
+        }
         Ok(equal)
     }
 
@@ -116,36 +114,13 @@ impl Index {
 pub fn sample(runs: &[PageRun], count: u64) -> Vec<PageRun> {
     // An odd distance: programs tend to write pages at distances that are powers of two.
     let distance = (page_runs::bytes(runs) / PAGE_BYTES / count) as usize | 1;
-    addresses(runs).step_by(distance).map(page_at).collect()
-}
-
-/// Reads pages of process `pid`, and shows `visitor` each with its address.
-fn visit(pid: i32, runs: &[PageRun], mut visitor: impl FnMut(u64, &[u8])) -> io::Result<()> {
-    let (mut source, mut addresses) = (Source::new(pid, runs), addresses(runs));
-    let mut contents = Vec::new();
-    while source.contents(&mut contents)? {
-        for (page, at) in contents.chunks_exact(PAGE).zip(&mut addresses) {
-            visitor(at, page);
-        }
-        contents.clear();
-    }
-    Ok(())
+    let page = |start| PageRun { start, count: 1 };
+    addresses(runs).step_by(distance).map(page).collect()
 }
 
 fn addresses(runs: &[PageRun]) -> impl Iterator<Item = u64> {
     runs.iter()
         .flat_map(|run| (run.start..run.end()).step_by(PAGE))
-}
-
-fn page_at(start: u64) -> PageRun {
-    PageRun { start, count: 1 }
-}
-
-fn append(runs: &mut Vec<PageRun>, at: u64) {
-    match runs.last_mut() {
-        Some(last) if last.end() == at => last.count += 1,
-        _ => runs.push(page_at(at)),
-    }
 }
 
 #[cfg(test)]

@@ -168,6 +168,12 @@ impl Packer {
     }
 }
 
+/// Returns the share of `contents` that a slow link is spared; `None` if they are empty.
+pub fn spared_share(contents: &[u8]) -> Option<f64> {
+    let packed = zstd::bulk::compress(contents, ZSTD_LEVEL).ok()?;
+    (!contents.is_empty()).then(|| (1.0 - packed.len() as f64 / contents.len() as f64).max(0.0))
+}
+
 /// Decompresses a payload into `out`, replacing its content.
 ///
 /// # Errors

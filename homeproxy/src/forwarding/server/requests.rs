@@ -256,11 +256,14 @@ impl Server<'_> {
             ..Ask::default()
         };
         let mut granted = asks::grant(job, thread, &mut thread.own_mailbox(), &ask, 0);
-        let begins = captured.image.departure == 0
-            && job.setup.path_cache
-            && granted.view.as_ref().is_some_and(|view| view.ids.is_some());
+        let (has_moved, pid) = (captured.image.departure != 0, deputy.pid);
+        let begins =
+            job.setup.path_cache && granted.view.as_ref().is_some_and(|view| view.ids.is_some());
         let program = begins
-            .then(|| job.history.begin(&job.delegations, self.host, deputy.pid))
+            .then(|| {
+                job.history
+                    .begin(&job.delegations, self.host, pid, has_moved)
+            })
             .flatten();
         granted.seen = self.host.outbox.last();
         self.grant(&granted)?;

@@ -1,17 +1,18 @@
 //! Families: the processes that were forked from one run of a program, and so may have pages in common.
 
-use image::page_runs::{bytes, common, without};
-use image::precopy::resident_bytes;
+use image::page_runs::{bytes, without};
+use image::postcopy::source::Source;
 use image::template::Written;
 use node::supervisor_process;
 use paging::template::{Index, sample};
+use protocol::transport::compression;
 use sys::proc_text;
 use sys::proc_text::stat::{Field, Stat};
 
 use crate::process::deputy::Deputy;
 use crate::process::kin;
 
-/// Pages that are compared to estimate what two processes have in common.
+/// Pages that are compared to estimate what a host has of a process.
 const SAMPLE_PAGES: u64 = 256;
 /// A template is worth having if it spares a process at least this part of its memory.
 pub(super) const PART_MIN: u64 = 16;
@@ -30,49 +31,41 @@ impl Family {
         Some(Family([code?, heap?, stack?]))
     }
 
-    /// Returns the member with which process `pid` probably has most in common. `None` if the family has only two members: as
-    /// a rule one of them stays at home.
-    fn relative(self, pid: i32) -> Option<i32> {
+    /// Whether process `pid` has two relatives or more. Of a family of two, one stays at home as a rule.
+    fn is_large(self, pid: i32) -> bool {
         let parent = kin::parent(pid);
         let children = [parent, pid].map(|of| supervisor_process::children(of.cast_unsigned()));
-        let mut all = Vec::from_iter(children.concat().into_iter().map(u32::cast_signed));
-        all.push(parent);
-        all.retain(|other| *other != pid && Family::of(*other) == Some(self));
-        if all.len() < 2 {
-            return None;
-        }
-        // A member that has left has no memory here, and a parent may have dropped what it has passed on.
-        let half = resident_bytes(pid) / 2;
-        let rank = |other: &i32| (resident_bytes(*other).min(half), *other != parent);
-        all.into_iter().max_by_key(rank)
+        let all = children.concat().into_iter().map(u32::cast_signed);
+        let is_relative = |other: &i32| *other != pid && Family::of(*other) == Some(self);
+        all.chain([parent]).filter(is_relative).nth(1).is_some()
     }
 
-    /// Returns the memory that process `pid` has in common with a relative, if at least `bytes_min` of it, and a part of the
-    /// process that is worth a template, are not `known` to its next host.
+    /// Returns the memory that process `pid` shares with its relatives, if at least `bytes_min` of it, and one `part` in so many of
+    /// the process, are not `known` to its next host.
     pub(super) fn common_memory(
         self,
         pid: i32,
         known: Option<&Index>,
-        bytes_min: u64,
+        (bytes_min, part): (u64, u64),
     ) -> Option<Written> {
-        let relative = self.relative(pid)?;
-        let own = Written::by(pid).ok()?;
-        let both = common(&own.pages, &Written::by(relative).ok()?.pages);
-        let equal = |runs: &[_]| Index::of_process(relative, runs)?.equal_in_process(pid, runs);
-        let sampled = sample(&both, SAMPLE_PAGES);
-        let mut new = equal(&sampled).ok()?;
+        let own = self.is_large(pid).then(|| Written::by(pid).ok())??;
+        let pages = own.inherited(pid).ok()?;
+        let mut new_bytes = bytes(&pages);
         if let Some(known) = known {
-            new = without(&new, &known.equal_in_process(pid, &new).ok()?);
+            let sampled = sample(&pages, SAMPLE_PAGES);
+            let new = without(&sampled, &known.equal_in_process(pid, &sampled).ok()?);
+            new_bytes = new_bytes.checked_div(bytes(&sampled))? * bytes(&new);
         }
-        let new_bytes = bytes(&both).checked_div(bytes(&sampled))? * bytes(&new);
-        if new_bytes < bytes_min.max(bytes(&own.pages) / PART_MIN) {
-            return None;
-        }
-        // A relative that has left meanwhile equals nothing, but the sample has shown that it did.
-        let pages = equal(&both).ok().filter(|all| bytes(all) >= new_bytes / 2);
-        let pages = pages.unwrap_or(both);
-        Some(Written { pages, ..own })
+        (new_bytes >= bytes_min.max(bytes(&own.pages) / part)).then_some(Written { pages, ..own })
     }
+}
+
+/// Estimates the share of the memory of process `pid` that compression spares.
+pub(crate) fn compressed_away(pid: i32) -> Option<f64> {
+    let sampled = sample(&Written::by(pid).ok()?.pages, SAMPLE_PAGES / 4);
+    let (mut source, mut contents) = (Source::new(pid, &sampled), Vec::new());
+    while source.contents(&mut contents).ok()? {}
+    compression::spared_share(&contents)
 }
 
 /// Returns the process on this machine that has the memory of process `pid`: itself, or its body on the near host.

@@ -91,13 +91,13 @@ fn cut_template(
     contents: &mut Option<Cow<'_, [u8]>>,
 ) -> Option<u64> {
     let (pid, host) = (deputy.pid, &deputy.host);
-    let template = match contents {
-        Some(_) => job.templates.current(pid, host)?,
-        None => templates::for_stopped(job, pid, host)?,
-    };
-    let equal = match contents {
-        Some(contents) => template.index.equal_in(&image.pages, contents),
-        None => template.index.equal_in_process(pid, &image.pages).ok()?,
+    let (template, equal) = match contents {
+        Some(contents) => {
+            let template = job.templates.current(pid, host)?;
+            let equal = template.index.equal_in(&image.pages, contents);
+            (template, equal)
+        }
+        None => templates::for_stopped(job, (pid, &image.pages), host)?,
     };
     *contents = image::template::cut(image.to_mut(), &equal, contents.as_deref()).map(Cow::Owned);
     let (number, kib) = (template.number, page_runs::bytes(&equal) >> 10);

@@ -1,7 +1,7 @@
 //! The [templates](image::template) that hosts keep for the job: at most one current one for each host and [`Family`].
 //!
-//! A template is read from one member, as a rule while that still runs. Each member that leaves is compared with it when it
-//! has stopped, and takes only the pages along that differ. So a template that is out of date costs time, but is never wrong.
+//! A template is read from one member, which may still run. Each member that may differ from it is compared with it when it
+//! has stopped, and takes only the pages along that do. So a template that is out of date costs time, but is never wrong.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, Weak, mpsc};
 use std::time::{Duration, Instant};
 
+use image::page_runs;
 use image::precopy::resident_bytes;
+use image::schema::PageRun;
 use image::template::Written;
 use paging::Halves;
 use paging::template::{Index, send};
@@ -36,6 +38,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Template {
     pub(crate) number: u64,
     pub(crate) index: Index,
+    /// The process that it was read from, and when that was over. Its number was drawn before that began.
+    source: i32,
     sent: Instant,
     /// Whether a body could not be made of it.
     has_failed: AtomicBool,
@@ -134,6 +138,7 @@ impl Templates {
         let template = Arc::new(Template {
             number,
             index,
+            source: order.pid,
             sent: Instant::now(),
             has_failed: false.into(),
             _kept: kept,
@@ -154,15 +159,15 @@ impl Templates {
     }
 }
 
-/// Returns the template on host `to` for process `pid` of this machine, which is sent first if that is worth it.
-/// Waits for the host: do not call this on the tracer's thread.
-fn provide(job: &Job, pid: i32, to: &Host) -> Option<Arc<Template>> {
+/// Returns the template on host `to` for process `pid` of this machine, which is sent first if it has one `part` in
+/// so many of the process. Waits for the host: do not call this on the tracer's thread.
+fn provide(job: &Job, pid: i32, to: &Host, part: u64) -> Option<Arc<Template>> {
     let (templates, family) = (&job.templates, Family::of(pid)?);
     let on_host = templates.on_host(family, to);
     let _sending = lock(&on_host.sending);
     let current = on_host.current();
     let known = current.as_ref().map(|current| &current.index);
-    let Some(memory) = family.common_memory(pid, known, job.later_bytes_min) else {
+    let Some(memory) = family.common_memory(pid, known, (job.later_bytes_min, part)) else {
         return current;
     };
     let (number, (sent, done)) = (job.next_placement(), mpsc::channel());
@@ -189,17 +194,28 @@ fn provide(job: &Job, pid: i32, to: &Host) -> Option<Arc<Template>> {
     }
 }
 
-/// As [`provide`], for a process that has stopped.
-pub(crate) fn for_stopped(job: &Job, pid: i32, to: &Host) -> Option<Arc<Template>> {
+/// As [`provide`], for a process that has stopped. Also returns which of its `pages` the template has.
+pub(crate) fn for_stopped(
+    job: &Job,
+    (pid, pages): (i32, &[PageRun]),
+    to: &Host,
+) -> Option<(Arc<Template>, Vec<PageRun>)> {
     let is_ahead = |template: &Arc<Template>| !to.is_near() && template.sent.elapsed() < FRESH_FOR;
+    let number_before = job.next_placement();
     let ahead = job.templates.current(pid, to).filter(is_ahead);
-    ahead.or_else(|| provide(job, pid, to))
+    let template = ahead.or_else(|| provide(job, pid, to, PART_MIN))?;
+    let equal = match template.source == pid && template.number > number_before {
+        true => page_runs::common(pages, &template.index.pages()),
+        false => template.index.equal_in_process(pid, pages).ok()?,
+    };
+    Some((template, equal))
 }
 
-/// As [`provide`], for a process of the job that still runs.
-pub(crate) fn send_ahead(job: &Job, pid: i32, to: &Host) -> Option<Arc<Template>> {
+/// As [`provide`], for a process of the job that still runs. If it `is_alone` on its way to that host, pre-copy serves it better,
+/// unless it has inherited most of its memory.
+pub(crate) fn send_ahead(job: &Job, pid: i32, to: &Host, is_alone: bool) -> Option<Arc<Template>> {
     let holder = memory_holder(pid, job.deputies.deputy(pid).as_deref())?;
-    provide(job, holder, to)
+    provide(job, holder, to, if is_alone { 2 } else { PART_MIN })
 }
 
 /// The template from which a guest's body was forked.

@@ -146,9 +146,6 @@ impl Tracer {
 
     /// Ends the phase in which the processes of a group are being stopped.
     pub(in crate::tracer) fn take_stopped(&mut self, group: &[i32]) -> Vec<(i32, Stopping)> {
-        for pid in group {
-            self.cancel_precopy_out(*pid);
-        }
         let stop = |pid: &i32| {
             let stopping = self
                 .processes
@@ -194,6 +191,7 @@ impl Tracer {
 
     /// Migrates stopped processes: all of them or none.
     fn leave_home_together(&mut self, group: &[i32], to: &Arc<Host>) {
+        group.iter().for_each(|pid| self.cancel_precopy_out(*pid));
         let departing = self.take_stopped(group);
         let checked = to.check().map_err(|why| (group[0], stays(group[0], why)));
         let mut images = match checked.and_then(|()| self.capture_group(group, &departing)) {

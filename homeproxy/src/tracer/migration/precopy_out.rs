@@ -6,6 +6,7 @@ use std::time::Duration;
 use image::ImageError;
 use image::precopy::dirty_tracker::Tracker;
 use image::precopy::resident_bytes;
+use node::api::job::Sharers;
 use protocol::messages::control::ToHost;
 use reasons::Reason;
 use sys::userfault::watches_writes;
@@ -30,17 +31,47 @@ impl Tracer {
             && !self.job.templates.cover(pid, to)
     }
 
-    /// Tracks what a stopped process writes from now on, and notifies its host.
-    ///
-    /// # Errors
-    /// Those of [`Tracker::begin`].
+    /// Lets a process that is being stopped for a pre-copy leave without one.
+    pub(in crate::tracer) fn skip_precopy_out(&mut self, pid: i32) {
+        if let Some(stopping) = self.processes.stopping_mut(pid)
+            && let Goal::Precopy(to) = &stopping.goal
+        {
+            stopping.goal = Goal::Leave(Arc::clone(to), None);
+        }
+    }
+
+    /// Whether a stopped process begins its pre-copy before those that share its memory are stopped. That serves only one that
+    /// leaves them behind.
+    pub(in crate::tracer) fn is_precopied_apart(&self, pid: i32) -> bool {
+        let goal = self.processes.stopping(pid).map(|it| &it.goal);
+        let awaits = |phase: &Phase| phase.stopping().is_some_and(|it| it.with.contains(&pid));
+        matches!(goal, Some(Goal::Precopy(to)) if !to.is_near())
+            && self
+                .processes
+                .get(pid)
+                .is_some_and(|it| it.split.sharers != Sharers::Together)
+            && self.processes.busy_in(awaits).is_empty()
+    }
+
+    /// Tracks what a stopped process writes from now on; `None` if it is not stopped for a pre-copy.
+    pub(in crate::tracer) fn track_writes(&self, pid: i32) -> Option<Result<Tracker, ImageError>> {
+        let Goal::Precopy(_) = self.processes.stopping(pid)?.goal else {
+            return None;
+        };
+        // Smaller mappings travel with the image.
+        let tracker = Tracker::begin(pid, self.job.later_bytes_min / 4);
+        Some(tracker.inspect_err(|why| {
+            tracing::debug!("memory of process {pid} does not go ahead of it: {why}")
+        }))
+    }
+
+    /// Notifies host `to` of the memory that `tracker` watches.
     pub(in crate::tracer) fn begin_precopy_out(
         &mut self,
         pid: i32,
         to: &Arc<Host>,
-    ) -> Result<(), ImageError> {
-        // Smaller mappings travel with the image.
-        let tracker = Tracker::begin(pid, self.job.later_bytes_min / 4)?;
+        tracker: Tracker,
+    ) {
         let departure = self.job.next_placement();
         let copy = Arc::new(Precopy::new(pid, departure, to, tracker));
         self.job.precopies.begin(&copy);
@@ -48,7 +79,6 @@ impl Tracer {
         self.processes
             .enter(pid, Phase::PrecopyOut(copy), "its host makes room for it");
         to.tell(&ToHost::Prepare { pid, departure });
-        Ok(())
     }
 
     /// Stops a process whose memory has been copied, or cannot be, so that it leaves.

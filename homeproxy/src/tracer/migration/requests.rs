@@ -14,7 +14,9 @@ use crate::tracer::table::{Phase, Process};
 impl Tracer {
     /// Migrates a process for a tool, or all of the job that are not there already.
     pub(in crate::tracer) fn move_asked(&mut self, who: Movers, to: &Destination, done: &Done) {
-        let Movers { pid, all, sharers } = who;
+        let Movers {
+            pid, all, sharers, ..
+        } = who;
         let pids = match all {
             true => self.processes.pids().collect(),
             false => vec![pid],
@@ -29,6 +31,9 @@ impl Tracer {
             };
             match started {
                 Ok(()) => {
+                    if who.stops_at_once {
+                        self.skip_precopy_out(pid);
+                    }
                     if let Some(process) = self.processes.get_mut(pid) {
                         process.movers.push(done.clone());
                     }

@@ -120,9 +120,12 @@ impl Tracer {
         others: &[i32],
     ) -> Result<Arc<Host>, Reason> {
         let host = |pid| {
-            self.processes
-                .stopping(pid)
-                .and_then(Stopping::host)
+            let phase = self.processes.get(pid)?.phase();
+            let stopped_for = || phase.stopping()?.host();
+            phase
+                .precopy_out()
+                .map(|copy| &copy.to)
+                .or_else(stopped_for)
                 .cloned()
         };
         match host(pid) {
@@ -175,9 +178,8 @@ impl Tracer {
         };
         for (index, (mut image, to)) in images.into_iter().zip(&hosts).enumerate() {
             let (pid, stopping) = &departing[index];
-            image.departure = self.job.next_placement();
-            image.placement = image.departure;
-            if let Err(error) = self.become_deputy(image, stopping.since, to, 0) {
+            let before_bytes = self.number_departure(&mut image, stopping);
+            if let Err(error) = self.become_deputy(image, stopping.since, to, before_bytes) {
                 return self.undo_split(&departing, index, (*pid, error));
             }
         }
@@ -271,6 +273,7 @@ impl Tracer {
     ) {
         for (pid, _) in departing {
             self.job.mapped.shared.withdraw(*pid);
+            self.job.precopies.end(*pid);
         }
         for (pid, _) in &departing[..deputies] {
             self.attempt(*pid, "take it back", |tracer| {

@@ -132,9 +132,16 @@ impl Tracer {
     /// Does what the threads of a process were stopped for, if all of them are.
     pub(in crate::tracer) fn act_if_stopped(&mut self, pid: i32) {
         let _settling = Arc::clone(&self.job.mapped.shared.settling);
-        if !self.is_stopped(pid) || self.is_being_held(pid) || self.stop_group(pid) {
+        if !self.is_stopped(pid)
+            || self.is_being_held(pid)
+            || !self.is_precopied_apart(pid) && self.stop_group(pid)
+        {
             return;
         }
+        let Ok(tracker) = self.track_writes(pid).transpose() else {
+            self.skip_precopy_out(pid);
+            return self.act_if_stopped(pid);
+        };
         let Some(stopping) = self
             .processes
             .end_stopping(pid, Phase::Stopped, ALL_STOPPED)
@@ -142,16 +149,13 @@ impl Tracer {
             return;
         };
         let threads = self.processes.threads_of(pid);
-        let left = match &stopping.goal {
-            Goal::Precopy(to) => match self.begin_precopy_out(pid, to) {
-                Ok(()) => return self.resume_threads(&threads, &stopping.unfinished),
-                Err(why) => {
-                    tracing::debug!("memory of process {pid} does not go ahead of it: {why}");
-                    self.leave_home(pid, &stopping, to)
-                }
-            },
-            Goal::Leave(to, _) => self.leave_home(pid, &stopping, to),
-            Goal::Relax | Goal::Hold => {
+        let left = match (stopping.host(), tracker) {
+            (Some(to), Some(tracker)) => {
+                self.begin_precopy_out(pid, to, tracker);
+                return self.resume_threads(&threads, &stopping.unfinished);
+            }
+            (Some(to), None) => self.leave_home(pid, &stopping, to),
+            (None, _) => {
                 self.processes
                     .settle(pid, "its tracing options can now be changed");
                 return self.resume_threads(&threads, &stopping.unfinished);

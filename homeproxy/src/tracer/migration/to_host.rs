@@ -145,16 +145,18 @@ impl Tracer {
         capture::may_leave(pid, self.job.accounts.counts(pid))
             .map_err(|error| error.leaves_whole(pid))?;
         let mut image = self.capture(pid, stopping, None)?;
-        let precopy = stopping.precopy();
-        image.departure = match precopy {
-            Some(copy) => copy.departure,
-            None => self.job.next_placement(),
-        };
-        image.placement = image.departure;
-        let before_bytes = precopy.map_or(0, |copy| copy.cut(&mut image));
+        let before_bytes = self.number_departure(&mut image, stopping);
         self.become_deputy(image, stopping.since, to, before_bytes)?;
         self.send_to(pid, to);
         Ok(())
+    }
+
+    /// Numbers the image of a process that leaves by itself, and takes the pages out that have gone ahead. Returns their bytes.
+    pub(super) fn number_departure(&self, image: &mut Image, stopping: &Stopping) -> u64 {
+        let precopy = stopping.precopy();
+        image.departure = precopy.map_or_else(|| self.job.next_placement(), |it| it.departure);
+        image.placement = image.departure;
+        precopy.map_or(0, |copy| copy.cut(image))
     }
 
     /// Turns a stopped process into a deputy for host `to`. `before_bytes` of its memory

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::random::{Random, below};
-use crate::tuning::{PAUSE_MAX, PAUSE_MIN};
+use crate::tuning::PAUSE_MAX;
 
 const HOST: NodeId = NodeId(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -175,6 +175,8 @@ fn a_parent_that_forks_its_workers_before_it_has_left_stays() {
 fn one_slow_host_does_not_keep_a_pool_from_the_others() {
     let mut job = Job::on(3);
     (2..5).for_each(|pid| job.0.forked(pid, DRIVER));
+    job.compute(2, 0.9).0.steps(|_| false, NOW);
+    job.0.examined(2, BTreeSet::new(), 0.0);
     let mut steps_at = |cpu, now| job.compute(2, cpu).0.steps(|_| false, now).len();
     assert_eq!([steps_at(1.0, NOW), steps_at(1.1, NOW + NOW / 2)], [1, 1]);
     job.0.prepared(NodeId(2), program("make").executable());
@@ -318,17 +320,90 @@ fn a_program_that_has_not_paid_stays_at_home_in_the_next_job() {
 }
 
 #[test]
-fn workers_that_have_paid_leave_at_their_first_sample_in_the_next_job() {
+fn workers_that_have_computed_leave_at_their_fork_in_the_next_job() {
     let mut world = World::new(offers(2, Link::LOOPBACK), false);
     world.fork(2..4);
     world.attempts(6, Outcome::Arrived);
     [2, 3].into_iter().for_each(|pid| world.job.0.ended(pid));
     let mut next = Job::on(2);
     next.0.remember(&world.job.0.take_lessons());
+    next.0.executed(
+        DRIVER,
+        program("make"),
+        &Birth {
+            drives: true,
+            ..Birth::default()
+        },
+        NOW,
+    );
+    assert_eq!(next.steps_at(NOW), [Done::Prepare(HOST)], "before any fork");
     (2..4).for_each(|pid| next.0.forked(pid, DRIVER));
-    next.compute(2, 0.04).steps_at(NOW);
     assert_eq!(
-        next.compute(2, 0.05).steps_at(NOW + PAUSE_MIN / 100),
+        next.compute(2, 0.001).steps_at(NOW),
         [Done::Move(vec![(2, HOST)])]
+    );
+    assert!(next.0.is_newborn(2));
+}
+
+#[test]
+fn a_pool_of_unknown_length_sends_its_files_early_but_risks_only_a_share_of_its_age() {
+    // The move takes a second.
+    let mut job = Job::new(&offers(2, Link::new(1.0, 80.0)), false);
+    (2..4).for_each(|pid| job.0.forked(pid, DRIVER));
+    let mut steps_after = |cpu| {
+        let usage = Usage {
+            memory: 8 << 20,
+            ..computed(cpu)
+        };
+        (2..4).for_each(|pid| job.0.sampled(pid, usage, || true, NOW));
+        job.steps_at(NOW)
+    };
+    assert_eq!(steps_after(1.0), [Done::Prepare(HOST)]);
+    assert_eq!(steps_after(4.0), []);
+    assert_eq!(steps_after(6.0), [Done::Move(vec![(2, HOST)])]);
+}
+
+#[test]
+fn the_end_of_a_guest_fills_its_core_at_once_unless_new_programs_do() {
+    for has_successor in [false, true] {
+        let mut job = Job::on(2);
+        assert_eq!(
+            job.learn("z3", computed(9.0)).spawn(2..6, "z3").spread(),
+            [2, 2]
+        );
+        (2..6).for_each(|pid| _ = job.compute(pid, 1.0));
+        let guests = Vec::from_iter((2..6).filter(|pid| job.0.node(*pid) == Some(HOST)));
+        job.0.ended(guests[0]);
+        job.steps_at(9 * NOW);
+        job.spawn(has_successor.then_some(6), "z3")
+            .steps_at(9 * NOW);
+        job.steps_at(10 * NOW);
+        [guests[1], 6].into_iter().for_each(|pid| job.0.ended(pid));
+        assert_eq!(job.steps_at(10 * NOW).is_empty(), has_successor);
+        assert_eq!(
+            job.steps_at(10 * NOW + PLACING_FOR).is_empty(),
+            !has_successor
+        );
+    }
+}
+
+#[test]
+fn a_guest_that_shows_no_progress_yet_is_not_taken_for_a_stranger() {
+    let mut world = World::new(offers(2, Link::LOOPBACK), false);
+    world.fork(2..3);
+    world.job.0.settle(2, HOST, NOW);
+    (world.offers[1].load.guests, world.offers[1].load.runnable) = (1, 1.0);
+    (0..2).for_each(|_| world.job.0.offer(&world.offers, Terms::default(), 0.0));
+    assert_eq!(world.job.0.nodes.others(HOST), 0.0);
+}
+
+#[test]
+fn a_measured_link_replaces_what_was_assumed_of_it() {
+    let mut job = Job::new(&offers(2, Link::new(10.0, 500.0)), false);
+    job.0
+        .offer(&offers(2, Link::new(20.0, 20.0)), Terms::default(), 0.0);
+    assert_eq!(
+        job.0.nodes.route(HOST),
+        Some(crate::distance::Route::new(Link::new(10.0, 20.0)))
     );
 }
