@@ -186,7 +186,8 @@ fn logged<const N: usize>(
     texts: [&str; N],
 ) -> [u32; N] {
     let cluster = Cluster::of(2, "");
-    std::fs::write(cluster.node(1).directory().join("pool.py"), program).unwrap();
+    std::fs::write(cluster.node(1).directory().join("pool.py"), program)
+        .expect("a file of our own");
     let script =
         format!("set -e; {before}\nHOMENODE_LOG=info mosexec {options} python3 pool.py 2>&1");
     let log = cluster.node(1).script(&script).ok();

@@ -478,7 +478,10 @@ impl Slots {
         let is_witness = |other: &&Process| {
             other.program.executable() == program.executable() && other.computes()
         };
-        self.kinds.expect(program, |pid| {
+        // A guess is not worth a copy of the executable: it may be an interpreter, with another script.
+        let may_guess =
+            (self.nodes.hosts()).any(|id| self.nodes.has_begun(id, program.executable()));
+        self.kinds.expect(program, may_guess, |pid| {
             Some(self.processes.get(&pid).filter(is_witness)?.usage)
         })
     }

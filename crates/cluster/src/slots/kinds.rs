@@ -131,10 +131,11 @@ impl Kinds {
         Some(self.programs.get(&program)?.record?.typical)
     }
 
-    /// Judges by runs with similar arguments, or else by all of the executable. `usage_of` describes a process that still computes.
+    /// Judges by runs with similar arguments, or else by all of the executable if it `may_guess`. `usage_of` describes a process that still computes.
     pub(super) fn expect(
         &self,
         program: Program,
+        may_guess: bool,
         usage_of: impl Fn(Pid) -> Option<Usage>,
     ) -> Expected {
         let similar = self.programs.get(&program);
@@ -146,6 +147,7 @@ impl Kinds {
             Some(_) => Expected::Helper,
             // Short runs say nothing about other arguments: compilers are first asked for their version.
             None => (self.executables.get(&program.executable()))
+                .filter(|_| may_guess)
                 .and_then(|any| any.computing(usage_of))
                 .map_or(Expected::Unknown, Expected::Computes),
         }

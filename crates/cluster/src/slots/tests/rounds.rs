@@ -407,3 +407,13 @@ fn a_measured_link_replaces_what_was_assumed_of_it() {
         Some(crate::distance::Route::new(Link::new(10.0, 20.0)))
     );
 }
+
+#[test]
+fn an_interpreter_is_not_copied_for_a_script_that_has_shown_nothing() {
+    let mut job = Job::on(2);
+    job.learn("node", computed(5.0)).spawn([2], "node").steps();
+    job.0.forked(3, DRIVER);
+    let other = Program::new(b"node", &["--other"]);
+    job.0.executed(3, other, &Birth::default(), NOW);
+    assert_eq!(job.steps_at(NOW), [Done::Start(3, Start::Probe)]);
+}
