@@ -47,8 +47,8 @@ struct State {
 
 struct Program {
     key: [u8; 32],
-    /// The key of its executable's start.
-    start: [u8; 32],
+    /// The key of its executable's start; `None`: it has moved.
+    start: Option<[u8; 32]>,
     cwd: Vec<u8>,
     /// Hosts that have been granted its history.
     hosts: Vec<u64>,
@@ -64,18 +64,15 @@ fn identify(pid: i32, has_moved: bool) -> Option<Program> {
         Some(target.into_os_string().into_vec())
     };
     let mut key = blake3::Hasher::new();
-    key.update(&link("exe")?);
-    let start = key
-        .update(if has_moved { b"\0" } else { b"" })
-        .finalize()
-        .into();
+    let start = key.update(&link("exe")?).finalize().into();
+    key.update(if has_moved { b"\0" } else { b"" });
     let arguments = sys::proc_text::bytes(format!("/proc/{pid}/cmdline")).ok()?;
     for argument in arguments.split_inclusive(|byte| *byte == 0).take(3) {
         key.update(argument);
     }
     Some(Program {
         key: key.finalize().into(),
-        start,
+        start: (!has_moved).then_some(start),
         cwd: link("cwd")?,
         hosts: Vec::new(),
         used: Vec::new(),
@@ -153,7 +150,7 @@ impl History {
         if !hosts.contains(&host.number) {
             hosts.push(host.number);
             drop(state);
-            let of_start = || self.load(&start).filter(|_| is_first);
+            let of_start = || self.load(&start?).filter(|_| is_first);
             let parts = self
                 .load(&key)
                 .or_else(of_start)
@@ -185,8 +182,8 @@ impl History {
                 continue;
             }
             self.replace(&program.key, &encode(program, count));
-            if started.insert(program.start) {
-                self.replace(&program.start, &encode(program, START_PATHS));
+            if let Some(start) = program.start.filter(|start| started.insert(*start)) {
+                self.replace(&start, &encode(program, START_PATHS));
             }
         }
     }
