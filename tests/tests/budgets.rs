@@ -78,11 +78,12 @@ fn check_habits<'a>(cluster: &Cluster, habits: impl IntoIterator<Item = &'a (&'a
     )
     .expect("a file");
     let mut over = Vec::new();
-    // The imports are made at home: their round trips depend on a race with the prefetch.
+    // The imports are made at home: their round trips depend on a race with the prefetch. So would the bytes under post-copy,
+    // where a page may travel both in the stream and on demand.
     for (habit, round_trips) in habits {
         let cost = cost(
             cluster,
-            &format!("--lock /usr/bin/python3 ../habits.py {habit}"),
+            &format!("--lock --no-post-copy /usr/bin/python3 ../habits.py {habit}"),
         );
         eprintln!("{habit}: {cost:?}");
         if !(1..=*round_trips).contains(&cost.round_trips) || cost.bytes_from_home >= 10 * MIB {
