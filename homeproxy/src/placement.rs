@@ -317,7 +317,7 @@ impl Placement {
                     Step::Prepare(node, executable) => {
                         self.sampler.prepare(number(*node), *executable)
                     }
-                    Step::Examine(pid) => self.examine(*pid),
+                    Step::Examine(pid) => self.examine(core, *pid),
                     Step::Move(moves) => {
                         self.moves
                             .prepare(moves.clone(), self.version, self.sampler.slots())

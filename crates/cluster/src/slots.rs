@@ -193,7 +193,9 @@ impl Slots {
                 self.prepare(host, executable, now, &mut steps);
             }
         }
-        self.renew_patience(now);
+        if self.nodes.options.places {
+            self.renew_patience(now);
+        }
         self.round(now, &mut steps);
         self.place_waiting(may_wait, now, &mut steps);
         steps
@@ -486,10 +488,13 @@ impl Slots {
         })
     }
 
-    /// Whether the forks that run `program` are known to compute.
+    /// Whether the forks that run `program` are known to compute, and may leave for that.
     fn is_worker(&self, program: Program) -> bool {
         let computes = |run: Run| run.usage.computes() && run.usage.cpu >= STARTED_SECONDS;
-        self.nodes.options.places && self.kinds.typical(program).is_some_and(computes)
+        let Nodes { options, terms, .. } = &self.nodes;
+        let may_leave =
+            options.places && terms.may_move && !options.is_locked && !options.keeps_home;
+        may_leave && self.kinds.typical(program).is_some_and(computes)
     }
 
     /// Returns what a run of the program of `process` uses, if such runs have computed on a host.

@@ -56,7 +56,7 @@ impl Placement {
     }
 
     /// Tells the slots which nodes could have only all of the pool of process `worker`, and how well its memory compresses.
-    pub(super) fn examine(&mut self, worker: i32) {
+    pub(super) fn examine(&mut self, core: &Core, worker: i32) {
         let mut pool = self.pool_of(worker);
         pool.retain(|pid| *pid != worker);
         let mut isolated = BTreeSet::new();
@@ -70,7 +70,9 @@ impl Placement {
                 }
             }
         }
-        let compressed_away = family::compressed_away(worker).unwrap_or(0.0);
+        let compressed_away = family::memory_holder(worker, core.deputy(worker).map(|it| &**it))
+            .and_then(family::compressed_away)
+            .unwrap_or(0.0);
         self.sampler
             .report(|slots, _| slots.examined(worker, isolated, compressed_away));
     }

@@ -89,13 +89,10 @@ impl Slots {
         let mut taken = None;
         for (crew, members) in crews {
             let crew = self.with_slots(crew, &members);
-            let plan = self.plan(
-                crew,
-                &members,
-                taken.get_or_insert_with(|| self.held()),
-                now,
-            );
-            if self.carry_out(crew, plan, now, steps) {
+            let held = taken.get_or_insert_with(|| self.held());
+            let is_crowded = held.on(crew.1) > self.nodes.cores(crew.1);
+            let plan = self.plan(crew, &members, held, now);
+            if self.carry_out(crew, plan, is_crowded, now, steps) {
                 taken = None;
             }
         }
@@ -319,12 +316,18 @@ impl Slots {
     }
 
     /// Begins the moves of a `plan` whose hosts are ready, and gives slots to the workers that stay. Returns whether that has changed anything.
-    fn carry_out(&mut self, crew: Crew, plan: Plan, now: Duration, steps: &mut Vec<Step>) -> bool {
+    fn carry_out(
+        &mut self,
+        crew: Crew,
+        plan: Plan,
+        is_crowded: bool,
+        now: Duration,
+        steps: &mut Vec<Step>,
+    ) -> bool {
         let (pool @ (_, program), here, has_slot) = crew;
         let executable = program.executable();
         let (mut going, staying): (Vec<_>, Vec<_>) =
             plan.into_iter().partition(|(_, it)| it.node != here);
-        let is_crowded = self.held().on(here) > self.nodes.cores(here);
         let holders = staying.iter().filter(|(pid, _)| self.cores(*pid) > 0.0);
         let objection = holders.map(|(_, it)| it.why).next();
         match going.is_empty() {

@@ -71,16 +71,17 @@ impl Job {
         };
         let mut slots = Slots::new(HOME, options, None);
         slots.offer(offers, Terms::default(), 0.0);
-        slots.executed(
-            DRIVER,
-            program("make"),
-            &Birth {
-                drives: true,
-                ..Birth::default()
-            },
-            NOW,
-        );
-        Job(slots)
+        let mut job = Job(slots);
+        job.start_driver();
+        job
+    }
+
+    fn start_driver(&mut self) {
+        let birth = Birth {
+            drives: true,
+            ..Birth::default()
+        };
+        self.0.executed(DRIVER, program("make"), &birth, NOW);
     }
 
     /// Takes the steps, with hosts that are prepared at once. Returns the other ones.

@@ -327,15 +327,11 @@ fn workers_that_have_computed_leave_at_their_fork_in_the_next_job() {
     [2, 3].into_iter().for_each(|pid| world.job.0.ended(pid));
     let mut next = Job::on(2);
     next.0.remember(&world.job.0.take_lessons());
-    next.0.executed(
-        DRIVER,
-        program("make"),
-        &Birth {
-            drives: true,
-            ..Birth::default()
-        },
-        NOW,
-    );
+    let mut locked = Job(next.0.clone());
+    locked.0.nodes.options.is_locked = true;
+    locked.start_driver();
+    assert_eq!(locked.steps_at(NOW), []);
+    next.start_driver();
     assert_eq!(next.steps_at(NOW), [Done::Prepare(HOST)], "before any fork");
     (2..4).for_each(|pid| next.0.forked(pid, DRIVER));
     assert_eq!(
