@@ -1,14 +1,23 @@
 //! As an ordinary user: everything works without root. Run by root, these tests become nobody; else
 //! they run as whoever runs them.
 
-use homenode_tests::{Case, InSuite, Way, check, in_both_suites};
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
 
-/// Copies our programs to where that user can read them, and runs the command as that user.
+use homenode_tests::{Case, InSuite, Running, Way, check, in_both_suites, migrate};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
 fn as_user(case: Case, groups: &str) {
     as_user_in(Way::Elsewhere, case, groups);
 }
 
 fn as_user_in(way: Way, case: Case, groups: &str) {
+    check(way, &of_user(case, groups));
+}
+
+/// Copies our programs to where that user can read them, and runs the command as that user.
+fn of_user(case: Case, groups: &str) -> Case {
     let around = format!(
         r#"
         umask 022
@@ -25,7 +34,7 @@ fn as_user_in(way: Way, case: Case, groups: &str) {
             "$@"
         fi"#
     );
-    check(way, &case.around(&around));
+    case.around(&around)
 }
 
 fn moved_to_and_fro(suite: InSuite) {
@@ -40,14 +49,51 @@ fn moved_to_and_fro(suite: InSuite) {
 }
 
 /// Memory goes ahead of the process then, since faults within the kernel are not an ordinary user's to serve.
-fn moved_with_much_memory(suite: InSuite) {
+/// The process runs during its moves, and so must not end before them.
+#[test]
+fn moved_by_command_while_it_writes_much_memory() {
+    let script = "import itertools, os, signal\n\
+                  signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])\n\
+                  memory = bytearray(8 << 20)\n\
+                  with open(os.environ['PID_FILE'], 'w') as file: file.write(str(os.getpid()))\n\
+                  print('ready', flush=True)\n\
+                  for turn in itertools.cycle(range(1, 200)):\n    \
+                      for page in range(0, len(memory), 4096): memory[page] = turn\n    \
+                      assert memory[::4096] == bytes([turn]) * 2048\n    \
+                      if signal.sigpending(): break";
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    fs::set_permissions(&directory, fs::Permissions::from_mode(0o777)).expect("our own directory");
+    let pid_file = directory.path().join("pid");
+    let case = Case::script("python3", script)
+        .option("--later-min=1")
+        .env("PID_FILE", &pid_file.to_string_lossy())
+        .env("HOMENODE_LOG", "info");
+    let running = Running::start(&of_user(case, "--clear-groups"), Way::AmongThree);
+    running.await_output("ready");
+    let pid = fs::read_to_string(pid_file).expect("the program has written it");
+    for to in ["3", "home", "2"] {
+        let said = migrate(&[&pid, to]);
+        assert_eq!(said, (Some(0), String::new()), "to {to}");
+    }
+    let pid = Pid::from_raw(pid.parse().expect("a pid"));
+    kill(pid, Signal::SIGUSR1).expect("a process of one's own");
+    let outcome = running.finish();
+    let said = String::from_utf8_lossy(&outcome.stderr);
+    assert_eq!(outcome.problems, Vec::<String>::new());
+    assert_eq!(outcome.status.as_shell(), 0, "{said}");
+    assert!(said.contains("have gone ahead of it"), "{said}");
+}
+
+/// The same by a timer. At fixed calls, a fast machine ends the program during its first move.
+#[test]
+fn shuffled_with_much_memory() {
     let script = "memory = bytearray(8 << 20)\n\
                   for turn in range(1, 200):\n    \
                       for page in range(0, len(memory), 4096): memory[page] = turn\n    \
                       assert memory[::4096] == bytes([turn]) * 2048\n\
                   print(memory.count(199))";
     let case = Case::script("python3", script).says("2048");
-    as_user_in(suite(Way::Wandering), case, "--clear-groups");
+    as_user_in(Way::Wandering, case, "--clear-groups");
 }
 
 #[test]
@@ -94,6 +140,5 @@ fn programs_that_the_user_may_execute_and_not_read() {
 
 in_both_suites! {
     moved_to_and_fro
-    moved_with_much_memory
     processes_that_share_memory_run_apart
 }
