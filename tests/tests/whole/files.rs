@@ -122,20 +122,30 @@ fn a_file_that_a_lost_host_was_writing_does_not_look_finished() {
     );
 }
 
-#[test]
-fn a_job_writes_more_than_the_host_has_room_for() {
-    let said = output(
+/// Checks that a job writes 120 MB on a host whose disk has this `size`.
+fn write_much_on_a_disk_of(size: &str) {
+    let said = output(&format!(
         r#"head -c 1000000 /dev/urandom > piece
         cat > job <<'END'
 for name in one two; do for n in $(seq 60); do cat piece; done > $name & done; wait; cat one two | cksum
 END
-        unshare -rm sh -c "mount -t tmpfs -o size=48m none /var/tmp; $W --linger 0 sh job"; cat one two | cksum"#,
-    );
-    let (there, here) = said.split_once('\n').unwrap();
+        unshare -rm sh -c "mount -t tmpfs -o size={size} none /var/tmp; $W --linger 0 sh job"; cat one two | cksum"#,
+    ));
+    let (there, here) = said.split_once('\n').expect("two sums");
     assert!(
         here == format!("{there}\n") && there.ends_with(" 120000000"),
         "{said}"
     );
+}
+
+#[test]
+fn a_job_writes_more_than_the_host_has_room_for() {
+    write_much_on_a_disk_of("48m");
+}
+
+#[test]
+fn a_disk_that_fills_between_two_looks_fails_no_write() {
+    write_much_on_a_disk_of("3m");
 }
 
 #[test]

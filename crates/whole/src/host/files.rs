@@ -390,10 +390,16 @@ impl Files {
         }
         let before = self.written_bytes.fetch_add(bytes, Relaxed);
         if before % LOOK_EVERY_BYTES + bytes >= LOOK_EVERY_BYTES && self.disk.is_short() {
-            let _alone = self.room.write();
-            self.await_home(|replica| replica.head());
-            self.retire_spools(false);
+            drop(self.free_disk());
         }
+    }
+
+    /// Waits until home has all changes, and frees their spools. Other writes wait until the result is dropped.
+    fn free_disk(&self) -> impl Sized {
+        let alone = self.room.write();
+        self.await_home(|replica| replica.head());
+        self.retire_spools(false);
+        alone
     }
 
     /// Writes `data` into a file, at `offset` or else at its end.
@@ -404,7 +410,20 @@ impl Files {
         data: &[u8],
     ) -> Result<(), Refusal> {
         self.make_room(data.len() as u64);
-        let _room = self.room.read();
+        let room = self.room.read();
+        let written = self.write_to_spool(id, offset, data);
+        drop(room);
+        match written {
+            // Any writer can fill the disk between two looks, and no look shows a quota.
+            Err(Refusal::Errno(libc::ENOSPC | libc::EDQUOT)) => {
+                let _alone = self.free_disk();
+                self.write_to_spool(id, offset, data)
+            }
+            written => written,
+        }
+    }
+
+    fn write_to_spool(&self, id: NodeId, offset: Option<u64>, data: &[u8]) -> Result<(), Refusal> {
         let (spool, size) = self.with(|state| {
             let (spool, size) = self.call_in(state, |replica| replica.begin_write(id))?;
             Ok((
