@@ -149,6 +149,8 @@ pub enum Change {
     RefreshName(Place),
     /// The same for the attributes of a file.
     RefreshFile(NodeId),
+    /// Home is to send [`Update::Settled`] for a file again.
+    Settle(NodeId),
 }
 
 impl Change {
@@ -170,7 +172,8 @@ impl Change {
             | Change::Release(_)
             | Change::Unlock { .. }
             | Change::RefreshName(_)
-            | Change::RefreshFile(_) => None,
+            | Change::RefreshFile(_)
+            | Change::Settle(_) => None,
         }
     }
 

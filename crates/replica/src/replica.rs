@@ -350,6 +350,20 @@ impl Replica {
         }
     }
 
+    /// Returns an entry after which all spool files are [clean](Self::clean_spools), unless they are written again. Home names a file's
+    /// version only after a batch that changes the file, and the last batch of an open file may have no change.
+    pub fn settle_spools(&mut self) -> Seq {
+        for (id, node) in self.nodes.iter().filter(|(_, node)| node.attr.nlink > 0) {
+            if let Some(edits) = &node.edits
+                && edits.content.spool.is_some()
+                && edits.settled.is_none()
+            {
+                self.log.push(Entry::Change(Change::Settle(*id)));
+            }
+        }
+        self.head()
+    }
+
     /// Returns the files whose spool files home has all of, with its version and the bytes that they take, the oldest first.
     pub fn clean_spools(&self) -> Vec<(NodeId, Version, u64)> {
         let clean = self.nodes.iter().filter_map(|(id, node)| {

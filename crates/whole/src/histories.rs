@@ -106,6 +106,26 @@ fn jobs_and_home_take_turns_and_all_is_as_on_one_machine() {
 }
 
 #[test]
+fn a_full_disk_can_be_freed_at_any_moment() {
+    for (mut random, mut history) in seeds(100) {
+        let (home, plain) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let mut pair = Pair::new(home.path());
+        pair.start_job();
+        for _ in 0..10 {
+            for _ in 0..20 {
+                let call = Call::random(&mut random);
+                history.push(format!("job: {call:?}"));
+                assert_eq!(pair.call(&call), call.make(plain.path()), "{history:#?}");
+                history.extend(pair.step(&mut random));
+            }
+            assert_eq!(pair.free_disk(), 0, "{history:#?}");
+        }
+        pair.drain();
+        assert_same(&pair.tree(), &tree(plain.path()), &history);
+    }
+}
+
+#[test]
 fn after_changes_on_both_sides_at_once_the_next_job_sees_home() {
     for (mut random, mut history) in seeds(100) {
         let home = tempfile::tempdir().unwrap();

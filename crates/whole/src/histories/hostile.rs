@@ -75,6 +75,7 @@ fn change(random: &mut SmallRng, outside: &[u8]) -> Change {
                 Change::Release,
                 Change::Sync,
                 Change::RefreshFile,
+                Change::Settle,
             ],
         )(node),
         8 => Change::Truncate { file, size: number },

@@ -161,6 +161,19 @@ impl Pair {
         panic!("the two sides do not come to rest");
     }
 
+    /// Does what a host with a full disk does, while all files are open. Returns how many files with a name keep their spools.
+    pub(super) fn free_disk(&mut self) -> usize {
+        let until = self.replica.settle_spools();
+        self.send(until, u64::MAX, true);
+        while self.apply().is_some() {}
+        self.deliver(usize::MAX);
+        for (id, ..) in self.replica.clean_spools() {
+            self.replica.evict(id);
+        }
+        let head = self.replica.head();
+        (self.replica.settle_spools() - head) as usize
+    }
+
     /// Ends both sides at once. Returns the file that the host saves.
     pub(super) fn crash(self) -> std::fs::File {
         let file = tempfile::tempfile().unwrap();

@@ -397,7 +397,7 @@ impl Files {
     /// Waits until home has all changes, and frees their spools. Other writes wait until the result is dropped.
     fn free_disk(&self) -> impl Sized {
         let alone = self.room.write();
-        self.await_home(|replica| replica.head());
+        self.await_home(Replica::settle_spools);
         self.retire_spools(false);
         alone
     }

@@ -186,6 +186,10 @@ impl Mirror {
             }
             Change::RefreshName(place) => self.announce(place),
             Change::RefreshFile(id) => self.refresh(*id),
+            Change::Settle(id) => {
+                self.applying.changed.insert(*id, self.known(*id)?.epoch);
+                Ok(())
+            }
         }
     }
 
