@@ -265,7 +265,10 @@ impl Files {
 
     /// Lets the next request of any guest see the calls of all others.
     pub(crate) fn catch_up_all(&self) {
-        self.catch_up(Backlog::Private);
+        // This only spares time: home's barrier has the deputies whose lanes are busy catch up itself.
+        if protocol::fault_injection::point("busy-lanes").is_ok() {
+            self.catch_up(Backlog::Private);
+        }
         self.delegations.with(Client::barrier);
     }
 }

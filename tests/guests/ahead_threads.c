@@ -144,7 +144,7 @@ int main(void)
         for (int i = 0; i < 200; i++) {
             await(to_thread[0]);
             if (i % 10 == 9)
-                EQUAL(shown_position(reader, fd + 1), 7 * PIECE);
+                EQUAL(shown_position(reader, fd + 1), (7 + i / 10) * PIECE);
             tell(to_main[1]);
         }
     });
@@ -154,9 +154,12 @@ int main(void)
         if (i % 10 == 9) {
             close(fd + 1);
             EQUAL(opened(), fd + 1);
-            STREAMS(fd + 1, 7, 0);
+            STREAMS(fd + 1, 7 + i / 10, 0);
         }
         tell(to_thread[1]);
+        /* No call of the reader takes its position home before the child looks. */
+        if (i % 20 == 19)
+            pause_ms(10);
         await(to_main[0]);
     }
     EXITS(child, 0);

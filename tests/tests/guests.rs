@@ -112,6 +112,13 @@ fn a_signal_is_not_lost_to_a_program_that_runs_at_home() {
     check(Way::Elsewhere, &guest("signal_at_execve").around(script));
 }
 
+/// A guest reads the offset of a neighbour in `/proc` while another thread of the runtime uses the neighbour's lane.
+#[test]
+fn the_offset_of_a_neighbour_with_a_busy_lane_is_current() {
+    let case = guest("ahead_threads").env("HOMENODE_FAULT", "busy-lanes");
+    check(Way::Elsewhere, &case);
+}
+
 /// Every timeout and every partial result of the table of system calls. The guest fails for one that it has no case
 /// for.
 mod interrupted_calls {

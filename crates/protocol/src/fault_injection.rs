@@ -100,6 +100,9 @@ pub const POINTS: &[&str] = &[
     // The lane of a pipe whose content is on a host: the processes that have it open end, with a message.
     "pipe",
     //
+    // Use of the lanes of other guests, to have their deputies catch up: other threads hold them, and home's barrier does it.
+    "busy-lanes",
+    //
     // A request of the tracer at a fork, at home or at a host: the process ends, with a message.
     "trace-home",
     "trace",

@@ -374,9 +374,15 @@ impl Client {
         dirty.iter().copied().filter(is_meant).collect()
     }
 
-    /// Logs a barrier: what follows sees the calls of all tables that have been synchronised.
+    /// Logs the changes of all tables, and then a barrier: what follows sees them.
     pub fn barrier(&mut self) {
-        self.shared.log.push(Op::Barrier);
+        let Shared { dirty, log, .. } = &mut self.shared;
+        for id in dirty.iter() {
+            if let Some(table) = self.tables.get_mut(id) {
+                table.log_changes(log);
+            }
+        }
+        log.push(Op::Barrier);
     }
 
     /// What may have to be sent even if no request follows.
