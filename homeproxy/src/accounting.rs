@@ -11,7 +11,6 @@ pub(crate) mod life;
 pub(crate) mod narrator;
 pub(crate) mod obstacles;
 pub(crate) mod profile;
-pub(crate) mod progress;
 pub(crate) mod report;
 pub(crate) mod stats;
 pub(crate) mod timeline;

@@ -2,5 +2,4 @@
 
 mod dump;
 pub(crate) mod migrate;
-pub(crate) mod process_list;
 pub(crate) mod server;

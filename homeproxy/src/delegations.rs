@@ -3,27 +3,18 @@
 //! The kernel queues its report of a change before the changing call returns. So a look at that queue before each message
 //! that a guest can see finds every change of which that message could tell: [`Delegations::recall_changed`].
 
-pub(crate) mod asks;
-mod barrier;
 pub(crate) mod delegable;
 mod file_servers;
-mod files;
+pub(crate) mod files;
 pub(crate) mod history;
-mod idle;
+pub(crate) mod idle;
 mod inotify_seats;
-pub(crate) mod log;
 mod mounts;
 mod network_mounts;
 mod notifier;
-pub(crate) mod outbox;
-mod outputs;
-mod previews;
+pub(crate) mod outputs;
 mod private_descriptors;
-pub(crate) mod replay;
-mod reservations;
-mod sample;
-mod streams;
-mod view;
+pub(crate) mod reservations;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Condvar, Mutex, OnceLock, Weak};
@@ -36,10 +27,10 @@ use vfs::messages::Update;
 
 use crate::files::lease_breaks::LeaseBreaks;
 use crate::hosts::Host;
+use crate::hosts::outbox::Outbox;
 use crate::shared_files::SharedFiles;
 use files::Files;
 use notifier::{Alarm, Notifier};
-use outbox::Outbox;
 pub(crate) use private_descriptors::Inherited;
 use reservations::Reservations;
 
@@ -59,17 +50,17 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delegations of a job.
 pub(crate) struct Delegations {
     /// Locked while one file is examined, never while a host or a deputy is waited for.
-    state: Mutex<State>,
+    pub(crate) state: Mutex<State>,
     released: Condvar,
     notifier: Arc<Notifier>,
     neighbours: Arc<OnceLock<Neighbours>>,
     pub(crate) reservations: Reservations,
     /// Files that the command had open from its start.
-    inherited: Inherited,
+    pub(crate) inherited: Inherited,
 }
 
-struct State {
-    server: Server<Files>,
+pub(crate) struct State {
+    pub(crate) server: Server<Files>,
     hosts: HashMap<u64, Arc<Outbox>>,
     last_use: Instant,
     last_attempt: Option<Instant>,
@@ -131,7 +122,7 @@ impl Delegations {
     }
 
     /// Uses the server, and sends the updates that follow from that and from changes of files.
-    fn with<T>(&self, work: impl FnOnce(&mut State) -> T) -> T {
+    pub(crate) fn with<T>(&self, work: impl FnOnce(&mut State) -> T) -> T {
         let mut state = lock(&self.state);
         let result = work(&mut state);
         state.send_batches();
@@ -141,7 +132,11 @@ impl Delegations {
     }
 
     /// The same for grants to `host`.
-    fn grant<T>(self: &Arc<Self>, host: &Host, work: impl FnOnce(&mut Server<Files>) -> T) -> T {
+    pub(crate) fn grant<T>(
+        self: &Arc<Self>,
+        host: &Host,
+        work: impl FnOnce(&mut Server<Files>) -> T,
+    ) -> T {
         self.with(|state| {
             state
                 .hosts

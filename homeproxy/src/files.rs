@@ -2,15 +2,9 @@
 
 pub(crate) mod copies;
 pub(crate) mod distribution;
-pub(crate) mod file_systems;
 pub(crate) mod lease_breaks;
 pub(crate) mod mapped_files;
 pub(crate) mod mapped_paths;
-pub(crate) mod mapping_source;
-pub(crate) mod memfds;
-pub(crate) mod message_count;
 pub(crate) mod parts;
 pub(crate) mod pipes;
 pub(crate) mod transfer;
-pub(crate) mod watchers;
-pub(crate) mod writers;

@@ -5,8 +5,10 @@ pub(crate) mod body_usage;
 pub(crate) mod host;
 pub(crate) mod log;
 pub(crate) mod logins;
+pub(crate) mod message_count;
 pub(crate) mod nodes;
 pub(crate) mod open_lanes;
+pub(crate) mod outbox;
 pub(crate) mod processor;
 pub(crate) mod timeout;
 

@@ -3,8 +3,8 @@
 //! It composes the services that its threads share: the tracer, the lanes of its hosts, and the socket for tools. State that
 //! only the tracer's thread uses belongs to a [feature](crate::features).
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use image::postcopy::working_set::LATER_BYTES_MIN;
@@ -21,38 +21,41 @@ use crate::accounting::narrator::Narrator;
 use crate::accounting::obstacles::{Obstacle, Obstacles};
 use crate::confined::Confined;
 use crate::cpus::Cpus;
+use crate::debuggers;
+use crate::delegations::Delegations;
+use crate::delegations::Inherited;
 use crate::delegations::history::History;
-use crate::delegations::{Delegations, Inherited};
 use crate::files::distribution::Distribution;
 use crate::files::lease_breaks::LeaseBreaks;
 use crate::files::mapped_files::Mapped;
 use crate::files::transfer::FilesAhead;
-use crate::forwarding::counted_moves::CountedMoves;
 use crate::hosts::{Host, Hosts};
-use crate::process::write_errors::WriteErrors;
-use crate::{recovery, user_message};
-
-use crate::debuggers;
-use crate::inbox::Inbox;
+use crate::inbox::{Inbox, Order};
 use crate::migration::deputy_memory::DeputyMemory;
 use crate::migration::to_home::postcopy::Arrivals;
 use crate::migration::to_home::precopy::Approaches;
 use crate::migration::to_host::precopy::Precopies;
 use crate::migration::to_host::templates::Templates;
+use crate::numbers::Numbers;
 use crate::process::deputies::Deputies;
+use crate::process::write_errors::WriteErrors;
 use crate::procfs::Procfs;
 use crate::shared_files::SharedFiles;
 use crate::signals::pending::SignalWatch;
+use crate::user_message;
 
-/// Hands out the numbers from 1 on.
+/// Progress of a job through the numbers of `--move-at`.
 #[derive(Default)]
-pub(crate) struct Numbers(AtomicU64);
-
-impl Numbers {
-    pub(crate) fn next(&self) -> u64 {
-        self.0.fetch_add(1, Ordering::SeqCst) + 1
-    }
+pub(crate) struct CountedMoves {
+    pub(crate) calls: AtomicU64,
+    /// The highest count of calls so far.
+    pub(crate) reached: AtomicU64,
+    /// Held during a move, so that none is refused because of the one before.
+    pub(crate) turn: Mutex<()>,
 }
+
+/// Starts the threads that serve a new host. They use all layers, and yet the tracer and its features start hosts.
+pub(crate) type Attend = fn(&Arc<Job>, &Arc<Host>) -> anyhow::Result<()>;
 
 /// The state of a job.
 pub(crate) struct Job {
@@ -64,6 +67,7 @@ pub(crate) struct Job {
     pub(crate) began: Instant,
     /// Nodes on which its programs may run besides home.
     pub(crate) hosts: Arc<Hosts>,
+    pub(crate) attend: Attend,
     /// Orders to the tracer.
     pub(crate) inbox: Arc<Inbox>,
     /// Processes whose code runs elsewhere.
@@ -128,6 +132,7 @@ impl Job {
         bell: Bell,
         refusal: Option<Reason>,
         confined: Option<Confined>,
+        attend: Attend,
     ) -> Job {
         let inbox = Arc::new(Inbox::new(bell));
         let deputies = Arc::new(Deputies::new());
@@ -156,7 +161,10 @@ impl Job {
         let shared = Arc::new(SharedFiles::new(
             &deputies,
             &inbox,
-            &delegations,
+            {
+                let delegations = Arc::clone(&delegations);
+                move || delegations.recall_changed()
+            },
             setup.survive,
         ));
         let mapped = Arc::new(Mapped::within_limits(&digests, &inbox, &shared));
@@ -166,8 +174,11 @@ impl Job {
         if let Some(why) = &refusal {
             obstacles.add(Obstacle::NoHosts(why.to_string()));
         }
+        let placements = Arc::default();
+        let later_bytes_min = setup.later_min.unwrap_or(LATER_BYTES_MIN);
         Job {
             obstacles: Arc::new(obstacles),
+            attend,
             began: Instant::now(),
             hosts: Arc::new(Hosts::of(&setup, refusal)),
             journal: Arc::new(Journal::new(&setup)),
@@ -190,17 +201,20 @@ impl Job {
             confined,
             distribution: Distribution::default(),
             files_ahead: FilesAhead::default(),
-            placements: Arc::default(),
-            later_bytes_min: setup.later_min.unwrap_or(LATER_BYTES_MIN),
 
             memory: Arc::new(DeputyMemory {
                 deputies: Arc::clone(&deputies),
-                inbox: Arc::clone(&inbox),
+                interrupt: Box::new({
+                    let inbox = Arc::clone(&inbox);
+                    move |tid, request| inbox.order(Order::Free { tid, request })
+                }),
             }),
             arrivals: Arrivals::new(setup.post_copy),
             precopies: Precopies::default(),
             approaches: Approaches::default(),
-            templates: Arc::default(),
+            templates: Arc::new(Templates::new(&placements, later_bytes_min)),
+            placements,
+            later_bytes_min,
 
             inbox,
             deputies,
@@ -266,7 +280,7 @@ impl Job {
 
     /// Whether the guests of `host` have snapshots.
     pub(crate) fn takes_snapshots_on(&self, host: &Host) -> bool {
-        recovery::takes_snapshots(self.setup.survive, host)
+        host.has_snapshots(self.setup.survive)
     }
 
     /// Returns a number for another migration to a host.

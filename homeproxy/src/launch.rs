@@ -1,12 +1,10 @@
 //! Starting a host when it is first used: its supervisor is started, and its lanes are taken.
 
-pub(crate) mod accept;
 pub(crate) mod start;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
 use cluster::load::JOBS_VERSION;
 use image::process_state::vdso::Vdso;
 use node::api::job::HOME_NODE;
@@ -22,8 +20,7 @@ use crate::files::mapped_paths::MappedPaths;
 use crate::hosts::host::Host;
 use crate::hosts::nodes::Nodes;
 use crate::job::Job;
-use crate::migration::to_host::templates::{self, Template};
-use accept::{LANES_MAX, accept, accept_by_daemon};
+use crate::migration::to_host::templates::Template;
 use start::Runtime;
 
 /// Longest time that a supervisor may take to start.
@@ -52,7 +49,8 @@ impl Launcher {
 
     /// Sends `host` those of these mapped `files` that hold code.
     pub(crate) fn send_code(&self, files: &MappedPaths, host: &Arc<Host>) {
-        let (job, files) = (&self.0, files.identify(&self.0, true));
+        let job = &self.0;
+        let files = files.identify((&job.digests, &job.lease_breaks), true);
         let send = || job.files_ahead.send(job.next_placement(), files, host);
         job.distribution.copies.during(send);
     }
@@ -67,7 +65,11 @@ impl Launcher {
     pub(crate) fn send_ahead(&self, pid: i32, node: u32, movers: usize) -> Option<Arc<Template>> {
         let host = self.0.hosts.ready(node).ok()?;
         send_files(&self.0, [pid], &host);
-        (movers > 0).then(|| templates::send_ahead(&self.0, pid, &host, movers == 1))?
+        (movers > 0).then(|| {
+            self.0
+                .templates
+                .send_ahead(&self.0.deputies, pid, &host, movers == 1)
+        })?
     }
 }
 
@@ -77,7 +79,8 @@ pub(crate) fn send_files(job: &Job, pids: impl IntoIterator<Item = i32>, to: &Ar
     for pid in pids {
         match job.deputies.deputy(pid) {
             Some(_) => files.extend(job.mapped.of(pid)),
-            None => files.extend(MappedPaths::of(pid).identify(job, false)),
+            None => files
+                .extend(MappedPaths::of(pid).identify((&job.digests, &job.lease_breaks), false)),
         }
     }
     if !files.is_empty() {
@@ -203,25 +206,11 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
             ..Storage::default()
         },
     };
+    (job.attend)(job, host)?;
     let mut runtime = match job.hosts.nodes {
-        Nodes::Named { .. } if !host.is_near() => {
-            crate::outages::watch(job, host).context("watch it")?;
-            start::by_daemon(job, host, told)?
-        }
+        Nodes::Named { .. } if !host.is_near() => start::by_daemon(job, host, told)?,
         _ => start::on_this_machine(job, host, &told)?,
     };
-    let (accepting, of) = (Arc::clone(job), Arc::clone(host));
-    sys::thread::spawn("accept-lanes", SMALL_STACK_BYTES, move || {
-        accept(&accepting, &of, LANES_MAX)
-    })
-    .context("accept its connections")?;
-    if host.taker.is_some() {
-        let (accepting, of) = (Arc::clone(job), Arc::clone(host));
-        sys::thread::spawn("lanes-by-daemon", SMALL_STACK_BYTES, move || {
-            accept_by_daemon(&accepting, &of)
-        })
-        .context("accept its connections through the daemon")?;
-    }
     if !await_ready(host, &mut runtime) {
         anyhow::bail!("{}", runtime.give_up());
     }

@@ -1,19 +1,50 @@
 //! The home proxy: the process at home that traces one job and serves its lanes.
 //!
-//! | layer | modules | |
+//! The table lists the modules from the lowest layer to the highest. A module imports only those that are listed before it:
+//! `tests/tests/layers.rs` reads the table and checks that.
+//!
+//! | layer | module | holds |
 //! |---|---|---|
-//! | features | `placement`, `parallelism` | where programs run; `--jobs` |
-//! | | `checkpoint`, `recovery` | jobs in a file; snapshots, from which guests continue when their host is lost |
-//! | | `shared_memory` | memory that processes share |
-//! | | `features` | hands them the notices of the core |
-//! | | `job_end` | closes all that is the user's before the command ends |
-//! | core | `tracer`, `inbox` | the one thread that traces: stops, signals, migration; what other threads ask of it |
-//! | other threads | `launch`, `forwarding`, `api` | start hosts, serve their lanes, and answer tools |
-//! | services | `delegations`, `files`, `migration` | what hosts may do with files; mapped files and pipes; images and pages on the wire |
-//! | | `signals`, `procfs`, `accounting` | what the kernel knows of a process, for both of its halves |
+//! | basics | `lock_order` | the order of the locks that nest |
+//! | | `numbers` | a sequence that threads share |
+//! | | `program_name` | names of programs, as users type them |
+//! | | `usage` | what a process uses |
+//! | | `user_message` | messages to the user of a process |
+//! | | `rlimits` | the proxy's own resource limits |
+//! | | `setuid` | programs that need privileges |
+//! | | `confined` | `--confine` |
+//! | data | `hosts` | the machines that run guests |
+//! | | `process` | deputies, and their parts |
+//! | | `file_facts` | a file's file system, writers and watchers |
+//! | | `migration` | pages on the wire, in both directions; templates |
+//! | | `inbox` | what other threads ask of the tracer |
+//! | services | `errand` | work that must not hold the tracer up |
+//! | | `accounting` | CPU time, statistics and the report |
 //! | | `cpus` | which CPUs guests see |
-//! | | `confined`, `debuggers`, `setuid`, `job` | `--confine`; programs that trace, or need privileges; composes the services |
-//! | data | `process`, `hosts` | deputies; the machines that run guests |
+//! | | `signals` | signals that are pending at home |
+//! | | `procfs` | `/proc` for both halves of a process |
+//! | | `debuggers` | programs that trace others |
+//! | | `coherence` | paged objects |
+//! | | `shared_files` | files and segments that guests map shared |
+//! | | `files` | mapped files, their copies on hosts, and pipes |
+//! | | `delegations` | what hosts may do with files |
+//! | job | `job` | `Job`, which composes the services for all threads |
+//! | operations | `delegated_calls` | granting delegations, and applying the logs of hosts |
+//! | | `launch` | starting a host |
+//! | | `process_list` | the job's processes, as tools see them |
+//! | | `progress` | the line that shows copies to hosts |
+//! | | `job_end` | closing all that is the user's before the command ends |
+//! | core | `tracer` | the one thread that traces: stops, signals, migration |
+//! | features | `parallelism` | `--jobs` |
+//! | | `shared_memory` | memory that processes share |
+//! | | `placement` | where programs run |
+//! | | `recovery` | snapshots, from which guests continue when their host is lost |
+//! | | `outages` | hosts that do not answer |
+//! | | `checkpoint` | jobs in a file |
+//! | | `features` | hands the notices of the core to the other features |
+//! | other threads | `api` | requests of tools |
+//! | | `forwarding` | a guest's system call, executed by its deputy |
+//! | | `lanes` | the connections of a host |
 
 mod accounting;
 mod api;
@@ -22,23 +53,30 @@ mod coherence;
 mod confined;
 mod cpus;
 mod debuggers;
+mod delegated_calls;
 mod delegations;
 mod errand;
 mod features;
+mod file_facts;
 mod files;
 mod forwarding;
 mod hosts;
 mod inbox;
 mod job;
 mod job_end;
+mod lanes;
 mod launch;
 mod lock_order;
 mod migration;
+mod numbers;
 mod outages;
 mod parallelism;
 mod placement;
 mod process;
+mod process_list;
 mod procfs;
+mod program_name;
+mod progress;
 mod recovery;
 mod rlimits;
 mod setuid;
@@ -48,6 +86,7 @@ mod signals;
 #[cfg(test)]
 mod tests;
 mod tracer;
+mod usage;
 mod user_message;
 
 use std::io::Write;
@@ -118,7 +157,7 @@ fn serve() -> anyhow::Result<Option<i32>> {
     let bell = Bell::new().context("prepare to wait for processes")?;
     let confined = confined::Confined::start(&setup)
         .inspect_err(|error| _ = write!(channel.stream, "{error:#}"))?;
-    let job = Arc::new(job::Job::new(setup, bell, refusal, confined));
+    let job = Arc::new(job::Job::new(setup, bell, refusal, confined, lanes::attend));
     let mut names = job.setup.allowed.iter().flatten();
     let known = names.try_for_each(|name| job.hosts.nodes.find(name).map(drop));
     let mut is_reached = true;
@@ -170,7 +209,7 @@ fn serve() -> anyhow::Result<Option<i32>> {
                 .context("tell mosexec")?;
             drop(channel);
             let answers = api::server::start(&job, &saver);
-            accounting::progress::start(&job);
+            progress::start(&job);
             saver.start_periodic(&job.narrator);
             placement::ushering::start(&job);
             if job.setup.shuffle_ms.is_some() {

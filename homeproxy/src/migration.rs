@@ -1,11 +1,9 @@
-//! Images and pages on the wire, in both directions. The [tracer](crate::tracer) decides when.
+//! Pages on the wire, in both directions. The [tracer](crate::tracer) decides when.
 
 pub(crate) mod deputy_memory;
-pub(crate) mod page_lanes;
 
 /// From a host to home.
 pub(crate) mod to_home {
-    pub(crate) mod image_receiver;
     pub(crate) mod postcopy;
     pub(crate) mod precopy;
 }
@@ -13,7 +11,6 @@ pub(crate) mod to_home {
 /// From home to a host.
 pub(crate) mod to_host {
     pub(crate) mod family;
-    pub(crate) mod image_sender;
     pub(crate) mod precopy;
     pub(crate) mod retained_memory;
     pub(crate) mod templates;

@@ -49,7 +49,6 @@ use questions::Questions;
 pub(crate) use quiet_numpy::QuietNumpy;
 use scope::{Numbers, Scope};
 use table::Table;
-pub(crate) use table::is_named;
 use tokens::{Purpose, Tokens};
 use user_files::UserFiles;
 

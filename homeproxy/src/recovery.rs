@@ -55,7 +55,6 @@ use observed::{Inputs, Observed};
 use output_writer::{OutputWriter, Piece};
 use pace::Pace;
 use receipts::Expected;
-pub(crate) use services::takes_snapshots;
 use snapshot::{Snapshot, Stored};
 pub(crate) use take_snapshots::{Snapshots, keep_snapshot};
 

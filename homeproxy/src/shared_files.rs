@@ -8,7 +8,7 @@
 //!
 //! Only processes on one host may map a file this way, because a lock in it does not work between
 //! nodes. If another process may do so, all guests that have it mapped migrate home:
-//! [`writers`](crate::files::writers) finds such processes when the file is mapped first, and when
+//! [`writers`](crate::file_facts::writers) finds such processes when the file is mapped first, and when
 //! somebody opens it later.
 //!
 //! When no descriptor of the file is left, as with a named semaphore, home takes a lease on it.
@@ -48,7 +48,6 @@ use sys::futex;
 use sys::thread::{Ranked, SMALL_STACK_BYTES, lock};
 
 use crate::coherence::Coherence;
-use crate::delegations::Delegations;
 use crate::hosts::host::Host;
 use crate::inbox::Inbox;
 use crate::lock_order::{ADDING, TELLING};
@@ -130,7 +129,8 @@ pub(crate) struct SharedFiles {
     visits: OnceLock<Arc<Inotify>>,
     deputies: Arc<Deputies>,
     inbox: Arc<Inbox>,
-    delegations: Arc<Delegations>,
+    /// Recalls the delegations of files that have changed.
+    recall_changed: Box<dyn Fn() + Send + Sync>,
 }
 
 impl SharedFiles {
@@ -138,7 +138,7 @@ impl SharedFiles {
     pub(crate) fn new(
         deputies: &Arc<Deputies>,
         inbox: &Arc<Inbox>,
-        delegations: &Arc<Delegations>,
+        recall_changed: impl Fn() + Send + Sync + 'static,
         survives: bool,
     ) -> SharedFiles {
         SharedFiles {
@@ -157,7 +157,7 @@ impl SharedFiles {
             visits: OnceLock::new(),
             deputies: Arc::clone(deputies),
             inbox: Arc::clone(inbox),
-            delegations: Arc::clone(delegations),
+            recall_changed: Box::new(recall_changed),
         }
     }
 
@@ -203,7 +203,7 @@ impl SharedFiles {
         drop(state);
         if !news.is_empty() {
             // Guests see these writes at once, which may tell of changes of other files.
-            self.delegations.recall_changed();
+            (self.recall_changed)();
         }
         for (number, news) in news {
             host.tell_of_object(number, news);
@@ -457,13 +457,7 @@ mod tests {
     fn shared_files() -> Arc<SharedFiles> {
         let inbox = Arc::new(Inbox::new(Bell::new().unwrap()));
         let deputies = Arc::new(Deputies::new());
-        let delegations = Delegations::new(&Arc::default(), None, Default::default());
-        Arc::new(SharedFiles::new(
-            &deputies,
-            &inbox,
-            &delegations.into(),
-            true,
-        ))
+        Arc::new(SharedFiles::new(&deputies, &inbox, || (), true))
     }
 
     fn host(number: u64) -> Arc<Host> {

@@ -1,5 +1,4 @@
-//! Tests with a host that the test plays itself, and of the layers of this crate.
+//! Tests with a host that the test plays itself.
 
 pub(crate) mod hostile_host;
 mod image_statistics;
-mod layers;

@@ -4,7 +4,7 @@
 //! Begin with `dispatch.rs`: it has the path of a system call, from its notification to its answer.
 //!
 //! The table lists the modules from the lowest layer to the highest. A module imports only those that are listed before it:
-//! `tests/layers.rs` reads the table and checks that.
+//! `tests/tests/layers.rs` reads the table and checks that.
 //!
 //! | layer | module | holds |
 //! |---|---|---|
@@ -98,8 +98,6 @@ mod signalling;
 mod signals;
 mod supervisor;
 mod templates;
-#[cfg(test)]
-mod tests;
 mod threads;
 mod tracer;
 mod workers;

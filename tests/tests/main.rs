@@ -36,6 +36,7 @@ mod killed_writers;
 mod kubernetes;
 mod lacks;
 mod large_files;
+mod layers;
 mod learning;
 mod life_cycle;
 mod limits;

@@ -8,7 +8,7 @@ use cluster::explanation::Why;
 use cluster::load::NodeId;
 use cluster::slots::Occupancy;
 
-use crate::parallelism::is_named;
+use crate::program_name::is_named;
 
 /// A shorter job gets no line at its end.
 const LONG_JOB: Duration = Duration::from_secs(10);

@@ -6,13 +6,12 @@ use std::time::{Duration, Instant};
 use node::api::job::{HOME_NODE, Migrated, Sharers};
 use reasons::{Outlook, Reason};
 
-use crate::api::process_list;
 use crate::hosts::host::Host;
 use crate::inbox::{Destination, Movers, Order, Seen};
 use crate::job::Job;
 use crate::launch;
-use crate::migration::to_host::templates;
 use crate::placement::offers;
+use crate::process_list;
 
 /// Name of the node where a process is done soonest.
 const BEST: &str = "best";
@@ -127,6 +126,8 @@ fn send_ahead(job: &Job, pid: i32, all: bool, to: &Arc<Host>) {
         .filter(|of| (all || of.pid == pid) && !stays(of));
     launch::send_files(job, movers.clone().map(|process| process.pid), to);
     // The host has to keep the first template until it has got the last.
-    let _kept =
-        Vec::from_iter(movers.map(|process| templates::send_ahead(job, process.pid, to, false)));
+    let _kept = Vec::from_iter(movers.map(|process| {
+        job.templates
+            .send_ahead(&job.deputies, process.pid, to, false)
+    }));
 }

@@ -15,10 +15,10 @@ use sys::thread::SMALL_STACK_BYTES;
 
 use crate::api::dump::dump;
 use crate::api::migrate::migrate;
-use crate::api::process_list;
 use crate::checkpoint::Saver;
 use crate::inbox::Movers;
 use crate::job::Job;
+use crate::process_list;
 
 /// Longest time that a job which has ended waits for answers under way.
 const LAST_ANSWERS_TIMEOUT: Duration = Duration::from_secs(1);

@@ -32,7 +32,7 @@ use super::home_state::{self, Outer, Stat};
 
 use super::spool::Spool;
 use super::{Sources, link_to, owners, sandbox, segments, temporary};
-use crate::files::mapping_source::{self, Source};
+use crate::file_facts::mapping_source::{self, Source};
 use crate::signals::is_from_outside;
 
 /// The processes of a checkpoint.

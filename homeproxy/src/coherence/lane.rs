@@ -18,7 +18,7 @@ use sys::thread::lock;
 use super::outbox::Outbox;
 use super::{Coherence, Object, Peer, State};
 use crate::hosts::Host;
-use crate::launch::accept::LANES_MAX;
+use crate::hosts::open_lanes::LANES_MAX;
 
 /// Most claims on one object, and most waiters on futexes: one for each thread.
 const WAITING_MAX: usize = LANES_MAX;

@@ -5,7 +5,7 @@
 
 use sys::process::have_same_descriptors;
 
-use crate::files::watchers::is_watcher;
+use crate::file_facts::watchers::is_watcher;
 use crate::process::deputy::Delegable;
 
 /// Returns what may be delegated for process `pid`, which has the threads `tids`. `is_restricted`: one of them has a Landlock

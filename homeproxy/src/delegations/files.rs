@@ -33,7 +33,8 @@ use super::idle::Readiness;
 use super::mounts::Mounts;
 use super::notifier::Notifier;
 use super::outputs::Outputs;
-use crate::files::{file_systems, writers};
+use crate::file_facts::file_systems;
+use crate::file_facts::writers;
 
 /// What has changed within this time will probably change again. Only a file whose writers have closed it is
 /// delegated then, and only to a host that asks for it.
@@ -64,11 +65,11 @@ const ALWAYS: Events = Events::IN_ATTRIB
 
 /// Least and most length of a file while its guest's writes are applied.
 #[derive(Default)]
-pub(super) struct Length {
-    pub(super) least: AtomicU64,
-    pub(super) most: AtomicU64,
+pub(crate) struct Length {
+    pub(crate) least: AtomicU64,
+    pub(crate) most: AtomicU64,
     /// The guest has cut it, which sets its times.
-    pub(super) is_cut: AtomicBool,
+    pub(crate) is_cut: AtomicBool,
 }
 
 /// What it means that somebody opens a file. The kernel does not report what is written through a mapping.
@@ -96,7 +97,7 @@ pub(crate) struct Files {
     notifier: Arc<Notifier>,
     digests: Arc<Digests>,
     neighbours: Arc<OnceLock<Neighbours>>,
-    pub(super) mounts: Mounts,
+    pub(crate) mounts: Mounts,
     /// Directories below which no path is delegated.
     pub(super) excluded: Vec<PathBuf>,
     watched: HashMap<DelegationId, Watched>,
@@ -105,7 +106,7 @@ pub(crate) struct Files {
     open: HashMap<DelegationId, Arc<File>>,
     /// For each idle descriptor its [`Readiness`].
     idle: HashMap<DelegationId, OwnedFd>,
-    pub(super) outputs: Outputs,
+    pub(crate) outputs: Outputs,
     /// Those on network file systems, and the bytes of their copies.
     network: HashMap<DelegationId, NetworkPath>,
     copied_bytes: u64,
@@ -116,11 +117,11 @@ pub(crate) struct Files {
 }
 
 /// Returns the attributes of what `path` leads to, without waiting for a server.
-pub(super) fn attrs_at(path: &CStr) -> Option<Attrs> {
+pub(crate) fn attrs_at(path: &CStr) -> Option<Attrs> {
     statx(path, libc::AT_STATX_DONT_SYNC).ok()
 }
 
-pub(super) fn attrs_of(file: &File) -> Option<Attrs> {
+pub(crate) fn attrs_of(file: &File) -> Option<Attrs> {
     sys::files::statx(Some(file.as_fd()), c"", libc::AT_EMPTY_PATH, MASK)
         .ok()
         .map(Attrs)
@@ -217,13 +218,13 @@ impl Files {
     }
 
     /// Returns an open file, also after its recall.
-    pub(super) fn file(&self, id: DelegationId) -> Option<Arc<File>> {
+    pub(crate) fn file(&self, id: DelegationId) -> Option<Arc<File>> {
         self.original(id)
             .or_else(|| self.network.get(&id)?.substitute())
     }
 
     /// The same for reading its content.
-    pub(super) fn readable(&self, id: DelegationId) -> Option<Arc<File>> {
+    pub(crate) fn readable(&self, id: DelegationId) -> Option<Arc<File>> {
         let copy = self.network.get(&id).and_then(|known| known.copy.clone());
         copy.or_else(|| self.can_reach(id).then(|| self.original(id))?)
     }
@@ -240,7 +241,7 @@ impl Files {
     }
 
     /// Whether delegation `id` is of the file with these attributes.
-    pub(super) fn is_same(&self, id: DelegationId, attrs: &Attrs) -> bool {
+    pub(crate) fn is_same(&self, id: DelegationId, attrs: &Attrs) -> bool {
         self.watched
             .get(&id)
             .is_some_and(|watched| watched.attrs.identity() == attrs.identity())
@@ -353,7 +354,7 @@ impl Files {
     }
 
     /// Examines a regular file that a guest has open for reading, as `theirs`.
-    pub(super) fn examine_read(
+    pub(crate) fn examine_read(
         &mut self,
         id: DelegationId,
         theirs: &File,
@@ -369,7 +370,7 @@ impl Files {
     }
 
     /// Examines a regular file that a guest has open for writing, if it is empty and nobody else has it open.
-    pub(super) fn examine_written(
+    pub(crate) fn examine_written(
         &mut self,
         id: DelegationId,
         theirs: &File,
@@ -391,7 +392,7 @@ impl Files {
     }
 
     /// Watches a descriptor of a guest that is not ready.
-    pub(super) fn examine_idle(
+    pub(crate) fn examine_idle(
         &mut self,
         id: DelegationId,
         Readiness { set, is_epoll }: Readiness,

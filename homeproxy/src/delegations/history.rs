@@ -161,7 +161,7 @@ impl History {
     }
 
     /// Records paths that a program has used.
-    pub(super) fn record(&self, program: u32, paths: Vec<Want>) {
+    pub(crate) fn record(&self, program: u32, paths: Vec<Want>) {
         let State { programs, bytes } = &mut *lock(&self.state);
         *bytes = paths.iter().fold(*bytes, |bytes, want| {
             bytes.saturating_add(want.path.len() + 32)

@@ -14,7 +14,7 @@ use crate::process::deputy::Deputy;
 const MEMBERS_MAX: usize = 16;
 
 /// An epoll set that is ready whenever a descriptor of a guest is. Unlike a duplicate it keeps no pipe open.
-pub(super) struct Readiness {
+pub(crate) struct Readiness {
     pub(super) set: OwnedFd,
     /// It is the guest's own.
     pub(super) is_epoll: bool,
@@ -31,11 +31,11 @@ impl Readiness {
     }
 
     /// It is ready when the pipe that `writer` writes has no reader.
-    pub(super) fn of_broken_pipe(writer: impl AsFd) -> Option<Readiness> {
+    pub(crate) fn of_broken_pipe(writer: impl AsFd) -> Option<Readiness> {
         Readiness::for_events(writer, EpollFlags::EPOLLERR)
     }
 
-    pub(super) fn of(deputy: &Deputy, fd: i32) -> Option<Readiness> {
+    pub(crate) fn of(deputy: &Deputy, fd: i32) -> Option<Readiness> {
         let pid = deputy.pid;
         let name = |fd: i32| {
             let link = fs::read_link(format!("/proc/{pid}/fd/{fd}")).ok()?;

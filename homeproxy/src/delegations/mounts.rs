@@ -11,7 +11,7 @@ use sys::proc_text::mountinfo;
 
 use super::file_servers::FileServers;
 use super::files::attrs_at;
-use crate::files::writers;
+use crate::file_facts::writers;
 
 /// Longest time for which a search for writers on overlayfs is used.
 const SEARCH_TERM: Duration = Duration::from_secs(1);
@@ -19,13 +19,13 @@ const SEARCH_TERM: Duration = Duration::from_secs(1);
 const OPENS_BEFORE_BUSY: u32 = 16;
 
 #[derive(Clone, Copy)]
-pub(super) struct Mount {
+pub(crate) struct Mount {
     pub(super) may_execute: bool,
     pub(super) follows_links: bool,
     /// A lease misses [some writers](writers::has_hidden_writer) there.
     pub(super) is_overlay: bool,
     /// For a network file system: the term of its delegations.
-    pub(super) term: Option<Duration>,
+    pub(crate) term: Option<Duration>,
     /// Its times do not show every write.
     pub(super) is_fuse: bool,
     /// Only its root is delegated, as the way to the mounts below it.
@@ -33,7 +33,7 @@ pub(super) struct Mount {
 }
 
 #[derive(Default)]
-pub(super) struct Mounts {
+pub(crate) struct Mounts {
     /// Those that have been looked up; `None` for one whose files are not delegated.
     known: HashMap<u64, Option<Mount>>,
     /// Mounts that are busy anyway, so that files may stay open there after guests have closed them.
@@ -71,7 +71,7 @@ fn delegable(mount: &mountinfo::Mount) -> Option<Mount> {
 
 impl Mounts {
     /// Returns a mount whose files can be delegated.
-    pub(super) fn get(&mut self, id: u64) -> Option<Mount> {
+    pub(crate) fn get(&mut self, id: u64) -> Option<Mount> {
         if self.known.is_empty() {
             let home = std::env::var_os("HOME").and_then(|home| CString::new(home.into_vec()).ok());
             let home = home.filter(|home| self.can_reach(home));
@@ -88,7 +88,7 @@ impl Mounts {
     }
 
     /// Probes whether `path` can be examined without waiting.
-    pub(super) fn can_reach(&self, path: &CStr) -> bool {
+    pub(crate) fn can_reach(&self, path: &CStr) -> bool {
         self.servers
             .borrow_mut()
             .answer_for(OsStr::from_bytes(path.to_bytes()).as_ref())
@@ -101,12 +101,12 @@ impl Mounts {
     }
 
     /// Records that the job keeps a mount busy.
-    pub(super) fn set_busy(&mut self, id: u64) {
+    pub(crate) fn set_busy(&mut self, id: u64) {
         self.busy.insert(id);
     }
 
     /// Records that a guest opens a file on a mount.
-    pub(super) fn count_open(&mut self, id: u64) {
+    pub(crate) fn count_open(&mut self, id: u64) {
         let count = self.opens.entry(id).or_default();
         *count = count.saturating_add(1);
         if *count == OPENS_BEFORE_BUSY && self.busy.insert(id) {
@@ -119,7 +119,7 @@ impl Mounts {
         std::mem::take(&mut self.newly_busy)
     }
 
-    pub(super) fn is_busy(&self, id: u64) -> bool {
+    pub(crate) fn is_busy(&self, id: u64) -> bool {
         self.busy.contains(&id)
     }
 

@@ -9,31 +9,31 @@ use vfs::server::HostId;
 
 const OUTPUTS_MAX: usize = 1024;
 
-pub(super) struct Output {
-    pub(super) host: HostId,
+pub(crate) struct Output {
+    pub(crate) host: HostId,
     /// Pid and descriptor.
-    pub(super) writer: (i32, i32),
-    pub(super) path: PathBuf,
-    pub(super) attrs: Attrs,
+    pub(crate) writer: (i32, i32),
+    pub(crate) path: PathBuf,
+    pub(crate) attrs: Attrs,
 }
 
 /// Newest first.
 #[derive(Default)]
-pub(super) struct Outputs(VecDeque<Output>);
+pub(crate) struct Outputs(VecDeque<Output>);
 
 impl Outputs {
-    pub(super) fn add(&mut self, output: Output) {
+    pub(crate) fn add(&mut self, output: Output) {
         self.0.push_front(output);
         self.0.truncate(OUTPUTS_MAX);
     }
 
-    pub(super) fn path_of(&self, writer: (i32, i32)) -> Option<PathBuf> {
+    pub(crate) fn path_of(&self, writer: (i32, i32)) -> Option<PathBuf> {
         let found = self.0.iter().find(|output| output.writer == writer)?;
         Some(found.path.clone())
     }
 
     /// Returns the host that has the content of the file with these attributes.
-    pub(super) fn host_of(&self, attrs: &Attrs) -> Option<HostId> {
+    pub(crate) fn host_of(&self, attrs: &Attrs) -> Option<HostId> {
         let found = self.0.iter().find(|of| of.attrs.is_same_file(attrs))?;
         (attrs.size() <= WRITTEN_MAX).then_some(found.host)
     }

@@ -40,7 +40,7 @@ impl Inherited {
     }
 
     /// Whether the file behind descriptor `fd` of process `pid` has no other user, or its pipe no other writer. It searches all processes.
-    pub(super) fn is_private(&self, pid: i32, fd: i32) -> bool {
+    pub(crate) fn is_private(&self, pid: i32, fd: i32) -> bool {
         let own = open_in(pid).unwrap_or_default();
         let found = own.iter().find(|open| open.fd == fd && !open.is_socket);
         let Some(Open { inode, .. }) = found.filter(|open| !self.0.contains(&open.inode)) else {

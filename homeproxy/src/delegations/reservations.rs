@@ -16,8 +16,8 @@ use sys::file_systems::{OVERLAYFS, TMPFS};
 use sys::thread::lock;
 
 use super::files::Length;
-use crate::files::file_systems::free_bytes;
-use crate::files::watchers;
+use crate::file_facts::file_systems::free_bytes;
+use crate::file_facts::watchers;
 
 /// Credit is granted only while the file system has this much room, and four times what is reserved.
 const FREE_BYTES_MIN: u64 = 256 << 20;
@@ -30,14 +30,14 @@ const SEARCH_TERM: Duration = Duration::from_secs(1);
 const CREDITS_MAX: usize = 1024;
 
 /// The write credit of one descriptor.
-pub(super) struct Credit {
-    pub(super) host: u64,
-    pub(super) bytes: u64,
-    pub(super) path: PathBuf,
-    pub(super) meta: Metadata,
-    pub(super) length: Arc<Length>,
+pub(crate) struct Credit {
+    pub(crate) host: u64,
+    pub(crate) bytes: u64,
+    pub(crate) path: PathBuf,
+    pub(crate) meta: Metadata,
+    pub(crate) length: Arc<Length>,
     /// Whether its mount is busy anyway, so that the empty unnamed file may stay open for the next credit.
-    pub(super) is_lasting: bool,
+    pub(crate) is_lasting: bool,
 }
 
 pub(crate) struct Reservations {
@@ -67,7 +67,7 @@ impl State {
 }
 
 /// Returns the most credit for `file`, which is so many `bytes` long. Reserved room is memory on tmpfs, which overlayfs may hide.
-pub(super) fn credit_max(file: &File, bytes: u64) -> u64 {
+pub(crate) fn credit_max(file: &File, bytes: u64) -> u64 {
     match sys::file_systems::kind(file) {
         Ok(OVERLAYFS) if sys::files::has_extents(file.as_fd()) => CREDIT_MAX,
         Ok(TMPFS | OVERLAYFS) => (bytes / 8).clamp(MEMORY_CREDIT_MIN, CREDIT_MAX),
@@ -85,7 +85,7 @@ impl Reservations {
     }
 
     /// Reserves room for the `credit` of descriptor `key`, which is open as `file`.
-    pub(super) fn reserve(&self, key: (i32, i32), file: &File, credit: Credit) -> Option<()> {
+    pub(crate) fn reserve(&self, key: (i32, i32), file: &File, credit: Credit) -> Option<()> {
         let (mut state, device) = (lock(&self.state), credit.meta.dev());
         state.credits.remove(&key);
         let needed = state.needed(device) + credit.bytes;
@@ -128,7 +128,7 @@ impl Reservations {
     }
 
     /// Returns the expected length of the file of a descriptor with credit.
-    pub(super) fn length(&self, key: (i32, i32)) -> Option<Arc<Length>> {
+    pub(crate) fn length(&self, key: (i32, i32)) -> Option<Arc<Length>> {
         lock(&self.state)
             .credits
             .get(&key)

@@ -35,9 +35,9 @@ use sys::limits;
 use sys::maps::{MappedInode, mapped_inode};
 use sys::thread::lock;
 
-use crate::files::file_systems::is_local;
-use crate::files::memfds;
-use crate::files::writers::{self, Identity};
+use crate::file_facts::file_systems::is_local;
+use crate::file_facts::memfds;
+use crate::file_facts::writers::{self, Identity};
 use crate::hosts::timeout;
 use crate::inbox::{Inbox, Order};
 use crate::shared_files::{Mapper, SharedFiles, Wanted};

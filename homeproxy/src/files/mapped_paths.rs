@@ -6,11 +6,11 @@ use std::fs::File;
 use std::sync::Arc;
 
 use image::capture::maps;
-use image::process_state::mapped_files::{self, FileIdentity};
+use image::process_state::mapped_files::{self, Digests, FileIdentity};
 use sys::maps::MappedInode;
 
-use crate::files::writers;
-use crate::job::Job;
+use crate::file_facts::writers;
+use crate::files::lease_breaks::LeaseBreaks;
 
 /// Most files of one process. Further ones are fetched with it.
 const FILES_MAX: usize = 1024;
@@ -37,17 +37,20 @@ impl MappedPaths {
     }
 
     /// Opens and hashes those whose path still leads to them: a host gets nothing that the program has not had.
-    pub(crate) fn identify(&self, job: &Job, only_code: bool) -> Vec<(FileIdentity, Arc<File>)> {
+    pub(crate) fn identify(
+        &self,
+        (digests, breaks): (&Digests, &LeaseBreaks),
+        only_code: bool,
+    ) -> Vec<(FileIdentity, Arc<File>)> {
         let identify = |(path, &(inode, is_code)): (&String, _)| {
             let file = mapped_files::open(path).ok()?;
             let is_unwritten = || {
-                let is_open = job
-                    .lease_breaks
+                let is_open = breaks
                     .watcher()
                     .and_then(|watcher| writers::is_open_for_writing(&file, watcher));
                 is_open == Some(false) && !writers::has_hidden_writer(&file)
             };
-            let identity = FileIdentity::of_unwritten(&file, &job.digests, &is_unwritten).ok()?;
+            let identity = FileIdentity::of_unwritten(&file, digests, &is_unwritten).ok()?;
             (identity.mapped() == inode && !identity.is_large() && (is_code || !only_code))
                 .then(|| (identity, Arc::new(file)))
         };

@@ -1,8 +1,7 @@
 //! `--move-at`: moves at given forwarded calls, which repeat as no timer does.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use node::api::job::HOME_NODE;
@@ -17,16 +16,6 @@ use crate::process::deputy::DeputyThread;
 
 /// Interval at which a call checks whether its host has begun the move.
 const LOOK_INTERVAL: Duration = Duration::from_micros(200);
-
-/// Progress of a job through the numbers of `--move-at`.
-#[derive(Default)]
-pub(crate) struct CountedMoves {
-    calls: AtomicU64,
-    /// The highest that count has been.
-    reached: AtomicU64,
-    /// Held during a move, so that none is refused because of the one before.
-    turn: Mutex<()>,
-}
 
 /// Counts `call`, which has the number `request` on its lane, and moves its process if that is due. Returns whether the call is
 /// interrupted for that; then it must not be executed, and is made again where the process resumes.

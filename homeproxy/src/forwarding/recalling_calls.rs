@@ -2,7 +2,7 @@
 //!
 //! | call | needs at home |
 //! |---|---|
-//! | one that seals a [memfd](crate::files::memfds) against writing | the guests that may write it through a mapping |
+//! | one that seals a [memfd](crate::file_facts::memfds) against writing | the guests that may write it through a mapping |
 //! | any with a path through `/proc/PID/map_files` | that process: its deputy has other mappings |
 
 use std::ffi::OsStr;
@@ -18,7 +18,7 @@ use sys::thread::lock;
 use syscalls::row::Arg;
 use syscalls::wire::WireCall;
 
-use crate::files::memfds;
+use crate::file_facts::memfds;
 use crate::hosts::timeout;
 use crate::inbox::Order;
 use crate::job::Job;

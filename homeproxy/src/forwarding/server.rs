@@ -35,9 +35,12 @@ use syscalls::wire::WireCall;
 use vfs::messages::{Ask, Granted};
 
 use crate::accounting::lane_meter::LaneMeter;
-use crate::delegations::{asks, log};
-use crate::files::{lease_breaks, pipes};
+use crate::delegated_calls::asks;
+use crate::delegated_calls::log;
+use crate::files::lease_breaks;
+use crate::files::pipes;
 use crate::forwarding::end::End;
+use crate::forwarding::image_receiver::Coming;
 use crate::forwarding::request_ids::Requests;
 use crate::forwarding::{
     counted_moves, getppid, high_descriptors, large_calls, program_mask, recalling_calls,
@@ -45,7 +48,6 @@ use crate::forwarding::{
 use crate::hosts::host::Host;
 use crate::inbox::Order;
 use crate::job::Job;
-use crate::migration::to_home::image_receiver::Coming;
 use crate::placement::traffic::LaneCounter;
 use crate::process::deputy::{DeputyThread, has_returned};
 use crate::procfs;

@@ -12,7 +12,7 @@ use protocol::messages::procfs::{BodyFile, Doing, Question};
 use sys::thread::{SMALL_STACK_BYTES, lock};
 
 use super::body_queries::Inspector;
-use crate::procfs::status::Usage;
+use crate::usage::Usage;
 
 /// Resource usage of the bodies on one host.
 #[derive(Default)]

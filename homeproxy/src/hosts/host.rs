@@ -29,8 +29,8 @@ use super::body_queries::Inspector;
 use super::body_usage::Bodies;
 use super::nodes::Nodes;
 use super::open_lanes::Lanes;
-use crate::delegations::outbox::Outbox;
-use crate::files::message_count::MessageCount;
+use crate::hosts::message_count::MessageCount;
+use crate::hosts::outbox::Outbox;
 use crate::lock_order::CONTROL;
 
 /// Most pipes that are remembered for a host.
@@ -331,6 +331,11 @@ impl Host {
         if let Some(taker) = &self.taker {
             taker.close();
         }
+    }
+
+    /// Whether its guests have snapshots, in a job that `survives` or not. The near host is lost only with home.
+    pub(crate) fn has_snapshots(&self, survives: bool) -> bool {
+        survives && !self.is_near()
     }
 
     /// Closes its lanes, whereupon the reader of its messages reports the loss.

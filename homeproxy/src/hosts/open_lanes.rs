@@ -8,6 +8,12 @@ use std::time::Duration;
 use protocol::{Closer, LastingLanes};
 use sys::thread::lock;
 
+/// Most lanes that one host of a job may hold open: one for each thread of its guests, two more for
+/// each process with post-copy, and spare ones. With 32 Ki threads on the machine (the usual
+/// kernel.pid_max) there are at most half as many guest threads: each needs a lane's thread and a
+/// deputy's.
+pub(crate) const LANES_MAX: usize = 32 * 1024 + 1024;
+
 /// Bytes that a lane must have sent since the last sample for its throughput to count: slow start is over then.
 const TRANSFER_BYTES_MIN: u64 = 1 << 19;
 /// Latest lanes that are sampled. A transfer has a new one, and a job may have thousands.

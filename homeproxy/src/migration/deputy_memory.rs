@@ -11,7 +11,6 @@ use image::deputy::{WINDOW_STRIDE, WINDOWS_MAX, raise_limits};
 use sys::thread::{RankedGuard, lock};
 use sys::window::{BATCH_CALLS_MAX, Call, Mailbox};
 
-use crate::inbox::{Inbox, Order};
 use crate::process::deputies::Deputies;
 use crate::process::deputy::{Deputy, DeputyThread};
 
@@ -27,7 +26,8 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(1);
 /// Has deputies of a job map and unmap memory.
 pub(crate) struct DeputyMemory {
     pub(crate) deputies: Arc<Deputies>,
-    pub(crate) inbox: Arc<Inbox>,
+    /// Has the tracer interrupt the call of a thread, by its id and the number of the request.
+    pub(crate) interrupt: Box<dyn Fn(i32, u64) + Send + Sync>,
 }
 
 impl DeputyMemory {
@@ -78,7 +78,7 @@ impl DeputyMemory {
         let (tid, request) = (thread.tid, thread.request.load(Ordering::SeqCst));
         // A birth takes no time, and must not happen twice.
         if thread.is_executing(request) && lock(&thread.newborn).is_none() {
-            self.inbox.order(Order::Free { tid, request });
+            (self.interrupt)(tid, request);
         }
     }
 

@@ -10,8 +10,8 @@ use tempfile::{NamedTempFile, TempDir};
 
 use super::command_line::CommandLine;
 use super::probe;
-use super::table::is_named;
 use super::wish::read;
+use crate::program_name::is_named;
 
 /// Runs the module as code without a file, which tools for coverage leave out.
 const SITECUSTOMIZE: &str = concat!(

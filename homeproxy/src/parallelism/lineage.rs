@@ -3,7 +3,8 @@
 use node::tools::{Kind, Special};
 use sys::invocation::Invocation;
 
-use super::table::{Found, is_named};
+use super::table::Found;
+use crate::program_name::is_named;
 
 /// They stay at home, and each of their commands is judged.
 const SHELLS: [&str; 8] = ["sh", "ash", "bash", "dash", "ksh", "mksh", "zsh", "fish"];

@@ -1,5 +1,6 @@
 //! Finds the tools that a command line names. `probe.rs` checks that the program is one.
 
+use crate::program_name::is_named;
 use std::rc::Rc;
 
 use node::tools::Tool;
@@ -19,22 +20,6 @@ pub(super) struct Found {
     pub(super) line: CommandLine,
     /// Index of the argument that names it.
     pub(super) at: usize,
-}
-
-/// Whether the file at `path` has this `name`, perhaps followed by a version.
-pub(crate) fn is_named(path: &str, name: &str) -> bool {
-    let version = path
-        .rsplit('/')
-        .next()
-        .and_then(|file| file.strip_prefix(name));
-    version.is_some_and(|version| {
-        // Python's free-threaded and debug builds, such as `3.14t`.
-        Some(version.trim_end_matches(['t', 'd']))
-            .filter(|number| !number.is_empty())
-            .unwrap_or(version)
-            .chars()
-            .all(|c| c.is_ascii_digit() || ".-".contains(c))
-    })
 }
 
 impl Table {

@@ -23,10 +23,10 @@ use reasons::Reason;
 
 use super::node_id;
 use crate::accounting::fact::Fact;
-use crate::api::process_list;
 use crate::inbox::{Destination, Done, Movers, Order};
 use crate::job::Job;
 use crate::launch;
+use crate::process_list;
 
 /// Time from one look to the next.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);

@@ -1,9 +1,10 @@
 //! Content of `/proc/PID/stat` and `/proc/PID/status` for a guest: the deputy's text completed with
 //! the body's figures. Values in, values out.
 
-use sys::PAGE_BYTES;
 use sys::proc_text::stat::{Field, Stat};
 use sys::proc_text::status_field;
+
+use crate::usage::Usage;
 
 /// Facts about the process besides the two texts.
 #[derive(Debug, Clone, Copy, Default)]
@@ -31,8 +32,6 @@ const FIELDS_MIN: usize = 51;
 const BOTHS_FIELDS: [usize; 2] = [14, 15];
 /// Fields that count on all nodes: those, and cutime, cstime.
 const ALL_NODES_FIELDS: std::ops::RangeInclusive<usize> = 14..=17;
-/// USER_HZ, the same on all x86-64 kernels.
-pub(crate) const TICKS_PER_SECOND: f64 = 100.0;
 const STATE: usize = Field::State as usize;
 const THREADS: usize = Field::Threads as usize;
 
@@ -108,43 +107,7 @@ pub(crate) fn name(stat: &str) -> Option<&str> {
     Stat::of(stat).name()
 }
 
-/// Resources of one process, as in `/proc/PID/stat`.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Usage {
-    /// Pid of its parent.
-    pub(crate) parent: i32,
-    /// CPU time in seconds.
-    pub(crate) cpu: f64,
-    /// Start time, in ticks since the kernel's start.
-    pub(crate) began: u64,
-    /// Resident memory in bytes.
-    pub(crate) memory: u64,
-    /// Nice value.
-    pub(crate) nice: i32,
-    /// Letter of its state.
-    state: char,
-    /// Number of its threads.
-    pub(crate) threads: u64,
-}
-
 impl Usage {
-    /// In this text.
-    pub(crate) fn of(stat: &str) -> Option<Usage> {
-        let stat = Stat::of(stat);
-        let ticks = |field| stat.get::<f64>(field);
-        Some(Usage {
-            parent: stat.get(Field::Parent)?,
-            cpu: (ticks(Field::UserTicks)? + ticks(Field::SystemTicks)?) / TICKS_PER_SECOND,
-            began: stat.get(Field::StartTicks)?,
-            memory: stat
-                .get::<u64>(Field::ResidentPages)?
-                .saturating_mul(PAGE_BYTES),
-            nice: stat.get(Field::Nice)?,
-            state: stat.get(Field::State)?,
-            threads: stat.get(Field::Threads)?,
-        })
-    }
-
     /// State letter of the process whose deputy uses this, and whose body uses `body`.
     pub(crate) fn state(&self, body: Option<Usage>, is_stopped: bool) -> char {
         let known = Circumstances {

@@ -21,7 +21,7 @@ use super::observed;
 use super::output_writer::{Piece, Stream};
 use super::outputs::{identity, link};
 use super::subject::Subject;
-use crate::files::file_systems::is_local_at;
+use crate::file_facts::file_systems::is_local_at;
 
 /// Most bytes that are held for a file or a terminal. A pipe gets only what it has room for.
 const BYTES_MAX: usize = 4 << 20;

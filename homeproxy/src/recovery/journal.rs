@@ -26,7 +26,7 @@ pub(crate) use super::receipts::Patches;
 use super::receipts::Receipt;
 use super::subject::Subject;
 use super::{Admission, Pending};
-use crate::files::watchers;
+use crate::file_facts::watchers;
 
 /// Most descriptors, files or signals in a journal.
 const ENTRIES_MAX: usize = 256;

@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use crate::files::file_systems::is_local_at;
+use crate::file_facts::file_systems::is_local_at;
 
 /// `/dev/null`, `/dev/zero`, `/dev/random` and `/dev/urandom`.
 const HARMLESS_DEVICES: [(u32, u32); 4] = [(1, 3), (1, 5), (1, 8), (1, 9)];

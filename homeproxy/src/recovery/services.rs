@@ -8,7 +8,8 @@ use crate::accounting::narrator::Narrator;
 use crate::files::mapped_files::Mapped;
 use crate::hosts::Host;
 use crate::inbox::Inbox;
-use crate::job::{Job, Numbers};
+use crate::job::Job;
+use crate::numbers::Numbers;
 use crate::process::deputies::Deputies;
 
 pub(super) struct Services {
@@ -44,11 +45,6 @@ impl Services {
     }
 
     pub(super) fn takes_snapshots_on(&self, host: &Host) -> bool {
-        takes_snapshots(self.survives, host)
+        host.has_snapshots(self.survives)
     }
-}
-
-/// Whether the guests of `host` have snapshots, in a job that `survives` or not. The near host is lost only with home.
-pub(crate) fn takes_snapshots(survives: bool, host: &Host) -> bool {
-    survives && !host.is_near()
 }

@@ -13,9 +13,10 @@ use sys::thread::lock;
 
 use super::object::{Keeper, Object, Origin, State};
 use super::{BYTES_MAX, FILES_MAX, Mapper, SharedFiles, Wanted, link_to, open_again, unshareable};
-use crate::files::file_systems::is_local;
-use crate::files::writers::Identity;
-use crate::files::{memfds, watchers};
+use crate::file_facts::file_systems::is_local;
+use crate::file_facts::memfds;
+use crate::file_facts::watchers;
+use crate::file_facts::writers::Identity;
 use crate::hosts::Host;
 
 impl SharedFiles {

@@ -19,7 +19,7 @@ use super::other_users::{CHECKS, Watch};
 use super::paged::Paged;
 use super::rollback::Rollback;
 use super::{BYTES_MAX, Wanted};
-use crate::files::writers::Identity;
+use crate::file_facts::writers::Identity;
 use crate::hosts::host::Host;
 
 /// Facts about a file or a segment that do not change while it is shared.

@@ -20,7 +20,7 @@ use super::object::{Keeper, Object, Origin, Reach, State};
 use super::other_users::{Watch, unwatchable};
 use super::{Mapper, SharedFiles, Wanted, link_to};
 use crate::coherence::Coherence;
-use crate::files::writers::Identity;
+use crate::file_facts::writers::Identity;
 use crate::hosts::Host;
 
 /// The state of a paged object. Hosts discard the object when this is dropped.

@@ -16,7 +16,7 @@ use sys::thread::{SMALL_STACK_BYTES, lock};
 
 use super::object::Origin;
 use super::{Mapper, SharedFiles, unshareable};
-use crate::files::writers::Identity;
+use crate::file_facts::writers::Identity;
 
 /// Interval between two checks who has a segment attached.
 const INTERVAL: Duration = Duration::from_millis(10);

@@ -12,8 +12,8 @@ use reasons::Reason;
 
 use crate::accounting::obstacles::Obstacle;
 use crate::accounting::obstacles::Obstacles;
-use crate::files::mapping_source::shares_with_strangers;
-use crate::files::writers::Identity;
+use crate::file_facts::mapping_source::shares_with_strangers;
+use crate::file_facts::writers::Identity;
 use crate::hosts::Host;
 use crate::inbox::{Destination, Done, Request};
 use crate::job::Job;

@@ -23,9 +23,10 @@ use vfs::messages::{Need, Op, Want};
 
 use crate::files::mapped_files::Mapped;
 use crate::hosts::Host;
+use crate::hosts::open_lanes::LANES_MAX;
 use crate::inbox::Order;
 use crate::job::Job;
-use crate::launch::accept::{LANES_MAX, accept};
+use crate::lanes::{accept, attend};
 use crate::process::deputy::{Deputy, DeputyThread, Place};
 
 /// A thread with a window, which no deputy serves: what is refused, is refused
@@ -99,7 +100,7 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         programs: String::new(),
         confinement: None,
     };
-    let mut job = Job::new(setup, Bell::new().expect("a bell"), None, None);
+    let mut job = Job::new(setup, Bell::new().expect("a bell"), None, None, attend);
     if let Some(files_max) = files_max {
         let shared = &job.mapped.shared;
         let mapped = Mapped::at_most(files_max, &job.digests, &job.inbox, shared);

@@ -11,7 +11,7 @@ use image::schema::{
 use protocol::{Frame, Kind, Lane, Secret};
 
 use super::hostile_host::{BOUND, Served, job};
-use crate::migration::to_host::image_sender::send_image;
+use crate::forwarding::image_sender::send_image;
 use crate::process::captured::{Captured, Contents};
 
 /// The smallest image that there is.

@@ -16,7 +16,7 @@ use nix::unistd::{Whence, lseek};
 
 use crate::checkpoint::leads_to;
 use crate::checkpoint::{as_path, link_to, shown};
-use crate::files::mapping_source::other_name;
+use crate::file_facts::mapping_source::other_name;
 
 /// The temporary directories that all programs share.
 pub(crate) const PUBLIC_DIRECTORIES: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];

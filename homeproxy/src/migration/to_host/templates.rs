@@ -21,7 +21,8 @@ use sys::thread::lock;
 
 use super::family::{Family, PART_MIN, memory_holder};
 use crate::hosts::Host;
-use crate::job::Job;
+use crate::numbers::Numbers;
+use crate::process::deputies::Deputies;
 use crate::process::deputy::Deputy;
 use crate::process::parts::{AtHome, Fate, Part};
 
@@ -48,8 +49,11 @@ pub(crate) struct Template {
 }
 
 /// The templates of a job.
-#[derive(Default)]
 pub(crate) struct Templates {
+    /// The sequence of migrations, which tells whether a template was read after its process has stopped.
+    numbers: Arc<Numbers>,
+    /// Least size of a template.
+    bytes_min: u64,
     /// By the number of the host. An entry lasts while a template for it is sent or kept.
     families: Mutex<HashMap<(u64, Family), Weak<OnHost>>>,
     /// Templates whose lane has not been opened, by the numbers of host and template.
@@ -86,6 +90,15 @@ struct Announced {
 }
 
 impl Templates {
+    pub(crate) fn new(numbers: &Arc<Numbers>, bytes_min: u64) -> Templates {
+        Templates {
+            numbers: Arc::clone(numbers),
+            bytes_min,
+            families: Mutex::default(),
+            announced: Mutex::default(),
+        }
+    }
+
     /// Returns the template that host `to` has for the family of process `pid`.
     pub(crate) fn current(&self, pid: i32, to: &Host) -> Option<Arc<Template>> {
         let key = (to.number, Family::of(pid)?);
@@ -157,65 +170,72 @@ impl Templates {
             }
         }
     }
-}
 
-/// Returns the template on host `to` for process `pid` of this machine, which is sent first if it has one `part` in
-/// so many of the process. Waits for the host: do not call this on the tracer's thread.
-fn provide(job: &Job, pid: i32, to: &Host, part: u64) -> Option<Arc<Template>> {
-    let (templates, family) = (&job.templates, Family::of(pid)?);
-    let on_host = templates.on_host(family, to);
-    let _sending = lock(&on_host.sending);
-    let current = on_host.current();
-    let known = current.as_ref().map(|current| &current.index);
-    let Some(memory) = family.common_memory(pid, known, (job.later_bytes_min, part)) else {
-        return current;
-    };
-    let (number, (sent, done)) = (job.next_placement(), mpsc::channel());
-    let order = Announced {
-        pid,
-        family,
-        memory,
-        on_host: Arc::clone(&on_host),
-        sent,
-    };
-    lock(&templates.announced).insert((to.number, number), order);
-    to.tell(&ToHost::Template { number });
-    let since = Instant::now();
-    loop {
-        match done.recv_timeout(CHECK_INTERVAL) {
-            Ok(template) => return Some(template),
-            Err(mpsc::RecvTimeoutError::Disconnected) => return current,
-            Err(_) if since.elapsed() > OPEN_TIMEOUT || to.is_lost() => {
-                // Drops the sender, unless the lane has taken it.
-                lock(&templates.announced).remove(&(to.number, number));
+    /// Returns the template on host `to` for process `pid` of this machine, which is sent first if it has one `part` in
+    /// so many of the process. Waits for the host: do not call this on the tracer's thread.
+    fn provide(&self, pid: i32, to: &Host, part: u64) -> Option<Arc<Template>> {
+        let family = Family::of(pid)?;
+        let on_host = self.on_host(family, to);
+        let _sending = lock(&on_host.sending);
+        let current = on_host.current();
+        let known = current.as_ref().map(|current| &current.index);
+        let Some(memory) = family.common_memory(pid, known, (self.bytes_min, part)) else {
+            return current;
+        };
+        let (number, (sent, done)) = (self.numbers.next(), mpsc::channel());
+        let order = Announced {
+            pid,
+            family,
+            memory,
+            on_host: Arc::clone(&on_host),
+            sent,
+        };
+        lock(&self.announced).insert((to.number, number), order);
+        to.tell(&ToHost::Template { number });
+        let since = Instant::now();
+        loop {
+            match done.recv_timeout(CHECK_INTERVAL) {
+                Ok(template) => return Some(template),
+                Err(mpsc::RecvTimeoutError::Disconnected) => return current,
+                Err(_) if since.elapsed() > OPEN_TIMEOUT || to.is_lost() => {
+                    // Drops the sender, unless the lane has taken it.
+                    lock(&self.announced).remove(&(to.number, number));
+                }
+                Err(_) => {}
             }
-            Err(_) => {}
         }
     }
-}
 
-/// As [`provide`], for a process that has stopped. Also returns which of its `pages` the template has.
-pub(crate) fn for_stopped(
-    job: &Job,
-    (pid, pages): (i32, &[PageRun]),
-    to: &Host,
-) -> Option<(Arc<Template>, Vec<PageRun>)> {
-    let is_ahead = |template: &Arc<Template>| !to.is_near() && template.sent.elapsed() < FRESH_FOR;
-    let number_before = job.next_placement();
-    let ahead = job.templates.current(pid, to).filter(is_ahead);
-    let template = ahead.or_else(|| provide(job, pid, to, PART_MIN))?;
-    let equal = match template.source == pid && template.number > number_before {
-        true => page_runs::common(pages, &template.index.pages()),
-        false => template.index.equal_in_process(pid, pages).ok()?,
-    };
-    Some((template, equal))
-}
+    /// As [`provide`](Self::provide), for a process that has stopped. Also returns which of its `pages` the template has.
+    pub(crate) fn for_stopped(
+        &self,
+        (pid, pages): (i32, &[PageRun]),
+        to: &Host,
+    ) -> Option<(Arc<Template>, Vec<PageRun>)> {
+        let is_ahead =
+            |template: &Arc<Template>| !to.is_near() && template.sent.elapsed() < FRESH_FOR;
+        let number_before = self.numbers.next();
+        let ahead = self.current(pid, to).filter(is_ahead);
+        let template = ahead.or_else(|| self.provide(pid, to, PART_MIN))?;
+        let equal = match template.source == pid && template.number > number_before {
+            true => page_runs::common(pages, &template.index.pages()),
+            false => template.index.equal_in_process(pid, pages).ok()?,
+        };
+        Some((template, equal))
+    }
 
-/// As [`provide`], for a process of the job that still runs. If it `is_alone` on its way to that host, pre-copy serves it better,
-/// unless it has inherited most of its memory.
-pub(crate) fn send_ahead(job: &Job, pid: i32, to: &Host, is_alone: bool) -> Option<Arc<Template>> {
-    let holder = memory_holder(pid, job.deputies.deputy(pid).as_deref())?;
-    provide(job, holder, to, if is_alone { 2 } else { PART_MIN })
+    /// As [`provide`](Self::provide), for a process of the job that still runs. If it `is_alone` on its way to that host, pre-copy serves it better,
+    /// unless it has inherited most of its memory.
+    pub(crate) fn send_ahead(
+        &self,
+        deputies: &Deputies,
+        pid: i32,
+        to: &Host,
+        is_alone: bool,
+    ) -> Option<Arc<Template>> {
+        let holder = memory_holder(pid, deputies.deputy(pid).as_deref())?;
+        self.provide(holder, to, if is_alone { 2 } else { PART_MIN })
+    }
 }
 
 /// The template from which a guest's body was forked.

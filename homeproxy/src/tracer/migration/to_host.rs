@@ -37,7 +37,7 @@ use crate::tracer::phases::{Goal, Stopping};
 use crate::tracer::table::{Phase, Process};
 use crate::tracer::tracee::Signals;
 
-use crate::files::mapping_source::{self, Source};
+use crate::file_facts::mapping_source::{self, Source};
 
 use crate::shared_files::{Mapper, Wanted};
 use crate::signals::pending::set::{self, Waiting};

@@ -10,7 +10,7 @@ use nix::fcntl::{FcntlArg, fcntl};
 use nix::poll::{PollFd, PollFlags, poll};
 use vfs::messages::{AskFile, OpenFile, Opened, Writers};
 
-use super::idle::Readiness;
+use crate::delegations::idle::Readiness;
 use crate::job::Job;
 use crate::process::deputy::Deputy;
 

@@ -17,7 +17,8 @@ use reasons::Reason;
 use crate::hosts::Host;
 use crate::inbox::{Inbox, Order, Request, Seen};
 use crate::job::Job;
-use crate::procfs::status::{self, TICKS_PER_SECOND, Usage};
+use crate::procfs::status;
+use crate::usage::{TICKS_PER_SECOND, Usage};
 
 /// Longest time that the tracer may take: it may just be capturing a process.
 const TRACER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,7 +1,7 @@
 //! The image of a process on its way to a host.
 //!
 //! The image is fetched on its leader's lane, with the pages that must be there when the process
-//! resumes. Where the host can do without some for a while, [`crate::migration::page_lanes`] sends those.
+//! resumes. Where the host can do without some for a while, [`crate::lanes::pages`] sends those.
 
 use std::borrow::Cow;
 use std::sync::atomic::Ordering;
@@ -15,7 +15,6 @@ use protocol::messages::calls::{ImageHeader, ImageRequest};
 use protocol::messages::control;
 use protocol::{Frame, Kind, Sender};
 
-use super::templates;
 use crate::forwarding::high_descriptors;
 use crate::job::Job;
 use crate::process::captured::{Captured, Contents};
@@ -97,7 +96,7 @@ fn cut_template(
             let equal = template.index.equal_in(&image.pages, contents);
             (template, equal)
         }
-        None => templates::for_stopped(job, (pid, &image.pages), host)?,
+        None => job.templates.for_stopped((pid, &image.pages), host)?,
     };
     *contents = image::template::cut(image.to_mut(), &equal, contents.as_deref()).map(Cow::Owned);
     let (number, kib) = (template.number, page_runs::bytes(&equal) >> 10);

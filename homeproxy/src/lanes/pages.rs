@@ -10,12 +10,12 @@ use paging::{From, PagesError, relay_all, relay_wanted, send_all, send_wanted};
 use protocol::messages::pages::{Opening, Which};
 use protocol::{Kind, LaneError, Receiver, Sender};
 
-use super::to_home::postcopy::Offer;
 use crate::accounting::fact::Fact;
 use crate::hosts::host::Host;
 use crate::hosts::open_lanes::Open;
 use crate::inbox::Order;
 use crate::job::Job;
+use crate::migration::to_home::postcopy::Offer;
 use crate::process::deputies::Deputies;
 use crate::process::deputy::Deputy;
 

@@ -17,12 +17,12 @@ use sys::window::Mailbox;
 use vfs::attrs::Attrs;
 use vfs::messages::{Ask, AskFile, Content, DelegationId, Granted, Kind, Need, OpenFile, Opened};
 
-use super::files::{Length, attrs_at, attrs_of};
-use super::idle::Readiness;
-use super::outputs::Output;
-use super::reservations::{Credit, credit_max};
 use super::{previews, sample, streams, view};
-use crate::files::file_systems;
+use crate::delegations::files::{Length, attrs_at, attrs_of};
+use crate::delegations::idle::Readiness;
+use crate::delegations::outputs::Output;
+use crate::delegations::reservations::{Credit, credit_max};
+use crate::file_facts::file_systems;
 use crate::job::Job;
 use crate::process::deputy::{Delegable, Deputy, DeputyThread};
 
@@ -195,7 +195,7 @@ fn open_file(job: &Job, thread: &DeputyThread, fd: i32, asked: AskFile) -> Optio
         let length = for_writing(job, deputy, fd, &theirs, &attrs, file.credit)?;
         if attrs.size() == 0 && file.offset.is_some() && !is_held {
             let host = &deputy.host;
-            let examine = |files: &mut super::Files, id| {
+            let examine = |files: &mut crate::delegations::files::Files, id| {
                 let (writer, path) = ((deputy.pid, fd), path_of(&theirs)?);
                 let inode = files.examine_written(id, &theirs, &length)?;
                 files.outputs.add(Output {

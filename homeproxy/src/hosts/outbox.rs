@@ -10,7 +10,7 @@ use sys::thread::lock;
 use vfs::messages::Update;
 use vfs::server::Batch;
 
-use crate::files::message_count::MessageCount;
+use crate::hosts::message_count::MessageCount;
 use crate::hosts::timeout;
 
 /// Bytes that may wait for a host before its log is read any further.
@@ -60,7 +60,7 @@ impl Default for Outbox {
 
 impl Outbox {
     /// Queues a batch. The caller holds the server's lock.
-    pub(super) fn send(&self, batch: Batch) {
+    pub(crate) fn send(&self, batch: Batch) {
         let number = self.last.fetch_add(1, SeqCst) + 1;
         self.recalled
             .fetch_max(if batch.has_recalls { number } else { 0 }, SeqCst);
@@ -80,7 +80,7 @@ impl Outbox {
     }
 
     /// Returns the loop that sends on the lane until the outbox is closed. `None`: there has been a lane before.
-    pub(super) fn connect(&self, mut sender: Sender) -> Option<impl FnOnce(&Outbox) + use<>> {
+    pub(crate) fn connect(&self, mut sender: Sender) -> Option<impl FnOnce(&Outbox) + use<>> {
         let queued = lock(&self.queued).take()?;
         Some(move |outbox: &Outbox| {
             while let Ok(Some((number, updates))) = queued.recv()
@@ -93,7 +93,7 @@ impl Outbox {
     }
 
     /// Waits while the host has too much to receive. Returns `false` if it is lost.
-    pub(super) fn await_room(&self) -> bool {
+    pub(crate) fn await_room(&self) -> bool {
         while self.waiting_bytes.load(SeqCst) > WAITING_BYTES_MAX && !self.is_closed.load(SeqCst) {
             std::thread::sleep(Duration::from_millis(1));
         }

@@ -1,9 +1,12 @@
 //! Connections of a host. Each becomes a lane; the first frame names its purpose.
 
+mod pages;
+
 use std::io;
 use std::net::TcpStream;
 use std::sync::Arc;
 
+use anyhow::Context;
 use node::api::server::{Place, Serving, serve_each};
 use protocol::messages::control::{ToHome, decode};
 use protocol::messages::fixed::Number;
@@ -13,14 +16,17 @@ use reasons::Reason;
 use sys::thread::SMALL_STACK_BYTES;
 
 use crate::accounting::fact::Fact;
-use crate::delegations::{log, replay};
-use crate::files::{parts, pipes};
+use crate::delegated_calls::log;
+use crate::delegated_calls::replay;
+use crate::files::parts;
+use crate::files::pipes;
 use crate::forwarding::server;
 use crate::hosts::host::{Abilities, Host};
-use crate::hosts::open_lanes::Open;
+use crate::hosts::nodes::Nodes;
+use crate::hosts::open_lanes::{LANES_MAX, Open};
 use crate::inbox::{Order, Request};
 use crate::job::Job;
-use crate::migration::page_lanes;
+use crate::outages;
 
 /// Limits for connections during their handshake. Any machine may try to connect; only a supervisor
 /// knows the secret.
@@ -30,11 +36,26 @@ const GREETINGS: Serving = Serving {
     at_once: 1024,
     of_one_address: 64,
 };
-/// Most lanes that one host of a job may hold open: one for each thread of its guests, two more for
-/// each process with post-copy, and spare ones. With 32 Ki threads on the machine (the usual
-/// kernel.pid_max) there are at most half as many guest threads: each needs a lane's thread and a
-/// deputy's.
-pub(crate) const LANES_MAX: usize = 32 * 1024 + 1024;
+
+/// Starts the threads that serve a new `host` until it is lost.
+pub(crate) fn attend(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
+    if matches!(job.hosts.nodes, Nodes::Named { .. }) && !host.is_near() {
+        outages::watch(job, host).context("watch it")?;
+    }
+    let (accepting, of) = (Arc::clone(job), Arc::clone(host));
+    sys::thread::spawn("accept-lanes", SMALL_STACK_BYTES, move || {
+        accept(&accepting, &of, LANES_MAX)
+    })
+    .context("accept its connections")?;
+    if host.taker.is_some() {
+        let (accepting, of) = (Arc::clone(job), Arc::clone(host));
+        sys::thread::spawn("lanes-by-daemon", SMALL_STACK_BYTES, move || {
+            accept_by_daemon(&accepting, &of)
+        })
+        .context("accept its connections through the daemon")?;
+    }
+    Ok(())
+}
 
 /// Accepts the host's connections until it is lost, each on a thread of its own. At most
 /// `lanes_max` become lanes.
@@ -43,7 +64,7 @@ pub(crate) fn accept(job: &Arc<Job>, host: &Arc<Host>, lanes_max: usize) {
 }
 
 /// As [`accept`], for lanes that the node daemon hands over.
-pub(crate) fn accept_by_daemon(job: &Arc<Job>, host: &Arc<Host>) {
+fn accept_by_daemon(job: &Arc<Job>, host: &Arc<Host>) {
     if let Some(taker) = &host.taker {
         serve_all(job, host, LANES_MAX, taker.incoming());
     }
@@ -131,7 +152,7 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
             return;
         }
         Ok(frame) if frame.kind == Kind::Pages => match Opening::decode(frame.payload) {
-            Ok(opening) => return page_lanes::serve(job, host, (sender, receiver), open, opening),
+            Ok(opening) => return pages::serve(job, host, (sender, receiver), open, opening),
             Err(error) => return tracing::warn!("connection closed: {error}"),
         },
         Ok(frame) if frame.kind == Kind::Files => {

@@ -11,8 +11,8 @@ use image::process_state::{mapped_files, shared_memory};
 use reasons::Reason;
 use sys::maps::mapped_inode;
 
-use crate::files::memfds;
-use crate::files::writers::{Identity, may_be_written};
+use crate::file_facts::memfds;
+use crate::file_facts::writers::{Identity, may_be_written};
 
 /// Ending of a name in maps that the file does not have any more.
 const NAMELESS: &str = " (deleted)";

@@ -6,7 +6,7 @@ use std::time::Duration;
 use node::progress::Pace;
 use sys::thread::SMALL_STACK_BYTES;
 
-use super::report::size;
+use crate::accounting::report::size;
 use crate::job::Job;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);

@@ -8,8 +8,8 @@ use sys::proc_text::fdinfo::FdInfo;
 use sys::thread::lock;
 use vfs::messages::{OpenFile, Opened, PREVIEW_MAX, Preview};
 
-use super::files::attrs_at;
 use crate::cpus::files::CpuFile;
+use crate::delegations::files::attrs_at;
 use crate::job::Job;
 use crate::process::deputy::DeputyThread;
 

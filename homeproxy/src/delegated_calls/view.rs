@@ -15,7 +15,7 @@ use sys::proc_text::status_field;
 use syscalls::descriptors::NEARLY_HIGH;
 use vfs::messages::{DelegationId, Descriptors, Locks, Need, View};
 
-use super::files::attrs_at;
+use crate::delegations::files::attrs_at;
 use crate::hosts::Host;
 use crate::job::Job;
 use crate::process::deputy::{Delegable, DeputyThread};

@@ -1,0 +1,10 @@
+//! Home's part in the calls that hosts answer themselves: it grants what they ask for, and applies their logs.
+
+pub(crate) mod asks;
+mod barrier;
+pub(crate) mod log;
+mod previews;
+pub(crate) mod replay;
+mod sample;
+mod streams;
+mod view;
