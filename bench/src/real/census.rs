@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use bench::spread::Spread;
-use cluster::sim::measured::Measured;
+use simulator::measured::Measured;
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/census");
 const HEAD: &str = "\

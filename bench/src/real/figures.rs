@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use cluster::sim::measured::{Machines, Measured};
+use simulator::measured::{Machines, Measured};
 
 const HEAD: &str = "\
 | | by ssh | first | again | MB from home, first | again | MB to home | round trips | CPU time at home | MB on the server | \

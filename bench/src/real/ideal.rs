@@ -22,7 +22,7 @@ const SEATS: &str = "HOMENODE_BENCH_SEATS";
 pub(crate) struct Ideal {
     /// Elapsed time; with a `span`, CPU time.
     pub(crate) seconds: f64,
-    /// See [`Width::native_span`](cluster::sim::measured::Width::native_span).
+    /// See [`Width::native_span`](simulator::measured::Width::native_span).
     pub(crate) span: Option<f64>,
     pub(crate) result: String,
 }

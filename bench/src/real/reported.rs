@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use cluster::sim::measured::Compilers;
 use serde::Deserialize;
+use simulator::measured::Compilers;
 
 /// Names of the compilers proper of C and C++ begin with one of these.
 const COMPILERS: [&str; 2] = ["cc1", "clang"];

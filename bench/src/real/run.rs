@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 use cluster::link::Traffic;
-use cluster::sim::measured::{Measured, Serial, Width};
+use simulator::measured::{Measured, Serial, Width};
 use testbed::rack::Rack;
 use testbed::server;
 

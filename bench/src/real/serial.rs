@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use cluster::sim::measured::{Serial, Width};
+use simulator::measured::{Serial, Width};
 use testbed::rack::{FAR, HOME, Rack};
 
 /// Interval at which the tracers and the run queue are sampled, and the samples from one reading of all CPU times to the next. A

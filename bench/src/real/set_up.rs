@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::Result;
 use bench::distcc;
 use cluster::link::Link;
-use cluster::sim::measured::Machines;
+use simulator::measured::Machines;
 use testbed::cable::Shape;
 use testbed::cgroup::Cgroup;
 use testbed::rack::{Cpu, HOME, Rack};

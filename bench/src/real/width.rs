@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bench::spread::Spread;
-use cluster::sim::measured::Measured;
-use cluster::sim::server::predict;
+use simulator::measured::Measured;
+use simulator::server::predict;
 
 /// The cores that the two machines claim.
 pub(crate) const LAPTOP_CORES: u32 = 8;

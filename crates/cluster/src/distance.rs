@@ -13,7 +13,7 @@ const SERVING: f64 = 0.02;
 /// Share of a call's CPU time that is spent at home.
 const AT_HOME: f64 = 0.5;
 /// CPU time of starting a job's runtime on a host, in seconds.
-pub(crate) const RUNTIME: f64 = 0.015;
+pub const RUNTIME: f64 = 0.015;
 /// CPU time of a move without its memory, in seconds.
 const MOVE: f64 = 0.01;
 /// Most bytes a second that two cores encrypt, copy and put in place.

@@ -184,7 +184,20 @@ impl Entry {
         }
     }
 
-    pub(crate) fn program(&self) -> Program {
+    /// The entry of a program that has had one `run`.
+    pub fn of_run(program: Program, run: Run) -> Entry {
+        let mut record = Record::default();
+        record.add(run);
+        Entry::new(program, &record)
+    }
+
+    /// The memory that the program is expected to need, in bytes.
+    pub fn memory(&self) -> u64 {
+        self.memory
+    }
+
+    /// The program whose runs the entry describes.
+    pub fn program(&self) -> Program {
         Program {
             executable: self.executable,
             shape: self.shape,

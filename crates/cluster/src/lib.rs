@@ -2,7 +2,7 @@
 //!
 //! Nothing here does I/O, reads a clock or starts a thread: everything is a function of state,
 //! time and seed. Time is a [`std::time::Duration`] since any moment the caller likes. Jobs, the node
-//! daemon and the simulator ([`sim`]) use the same code. Begin with [`choice`].
+//! daemon and the simulator (`bench/simulator/`) use the same code. Begin with [`choice`].
 
 mod backoff;
 pub mod choice;
@@ -22,7 +22,6 @@ pub mod moves;
 pub mod nodes;
 pub mod program;
 pub mod random;
-pub mod sim;
 pub mod slots;
 pub mod tuning;
 mod ushering;

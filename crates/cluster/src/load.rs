@@ -154,7 +154,7 @@ impl Load {
     }
 
     /// Whether a process with so much `memory` leaves the node its reserve.
-    pub(crate) fn fits(&self, memory: u64) -> bool {
+    pub fn fits(&self, memory: u64) -> bool {
         self.memory_spare() >= memory as f64
     }
 

@@ -22,7 +22,7 @@ impl Program {
     }
 
     /// The program of its forks that execute no other: workers need other things than their parent.
-    pub(crate) fn forked(self) -> Program {
+    pub fn forked(self) -> Program {
         Program {
             shape: !self.shape,
             ..self

@@ -40,9 +40,9 @@ pub(crate) const COLD: f64 = 1.1;
 /// Factor for a node on which a process takes its core from others. They lose what it gains, and a pool waits for its slowest worker.
 pub(crate) const SHARED: f64 = 1.5;
 /// Factor for a node without the memory for a process: it swaps.
-pub(crate) const THRASHING: f64 = 10.0;
+pub const THRASHING: f64 = 10.0;
 /// Weight of each of a node's own processes, in guests, when cores are shared. Guests have a higher nice value.
-pub(crate) const OWN_PRIORITY: f64 = 4.0;
+pub const OWN_PRIORITY: f64 = 4.0;
 /// CPU seconds of home, and of the guests that it has served with them, with which a job's counts begin.
 pub(crate) const SERVED_AT_FIRST: (f64, f64) = (0.5, 4.0);
 /// CPU time of home between two offers from which a part of its load may be the job's own serving.
@@ -104,7 +104,7 @@ pub(crate) const HELD_FOR: Duration = Duration::from_secs(3);
 /// Time for which a reported load still shows a process that has gone: see [`Damped`](crate::load::Damped).
 pub(crate) const LOAD_FADES: Duration = Duration::from_secs(1);
 /// Greatest age of a load on which an eviction is based.
-pub(crate) const LOAD_AGE_MAX: Duration = Duration::from_secs(10);
+pub const LOAD_AGE_MAX: Duration = Duration::from_secs(10);
 
 // Memory.
 

@@ -1,4 +1,4 @@
-//! Time until all nodes know of a death or a join: [`membership`](crate::membership) alone, over a
+//! Time until all nodes know of a death or a join: [`membership`](cluster::membership) alone, over a
 //! network that delays and loses messages.
 
 use std::cmp::Reverse;
@@ -6,9 +6,9 @@ use std::collections::BinaryHeap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use crate::load::NodeId;
-use crate::membership::{Effects, Liveness, Membership, News, Peer, Standing, Timing};
-use crate::random::Random;
+use cluster::load::NodeId;
+use cluster::membership::{Effects, Liveness, Membership, News, Peer, Standing, Timing};
+use cluster::random::Random;
 
 /// Delay and loss of messages.
 #[derive(Debug, Clone, Copy)]
@@ -120,7 +120,7 @@ impl Members {
     fn act(
         &mut self,
         node: usize,
-        step: impl FnOnce(&mut Membership) -> Result<Effects, crate::membership::MemberError>,
+        step: impl FnOnce(&mut Membership) -> Result<Effects, cluster::membership::MemberError>,
     ) {
         let Some(membership) = self.nodes.get_mut(node).and_then(Option::as_mut) else {
             return;

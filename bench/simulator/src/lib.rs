@@ -1,4 +1,4 @@
-//! The simulator: many nodes, one seed.
+//! The simulator: the policy of [`cluster`] on many nodes, from one seed.
 
 pub mod ages;
 pub mod build;

@@ -4,8 +4,8 @@
 //! of these resources to run out limits the server's part. The laptop computes with what is left of its cores. A
 //! [wide](Machines::Wide) run also shows the busiest thread and the critical path, which limit both together.
 
-use crate::sim::measured::{Machines, Measured, Width};
-use crate::slots::spare_work;
+use crate::measured::{Machines, Measured, Width};
+use cluster::slots::spare_work;
 
 /// Rates of work, in cores that run the job without Homenode. A bound that has not been measured is infinite.
 #[derive(Debug, Clone, Copy, PartialEq)]

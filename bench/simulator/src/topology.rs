@@ -1,8 +1,8 @@
 //! The simulated network: racks at one site, and a far site.
 
-use crate::distance::Route;
-use crate::link::{Link, Links};
-use crate::load::NodeId;
+use cluster::distance::Route;
+use cluster::link::{Link, Links};
+use cluster::load::NodeId;
 
 /// Links between nodes, by their numbers.
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -1,10 +1,10 @@
 //! How a process gets to another node. As in the product, the node is not asked, and home does the work.
 
-use crate::distance;
-use crate::link::Traffic;
-use crate::sim::node::Expected;
-use crate::sim::process::Fate;
-use crate::sim::world::{Event, Nanos, World, nanos};
+use crate::node::Expected;
+use crate::process::Fate;
+use crate::world::{Event, Nanos, World, nanos};
+use cluster::distance;
+use cluster::link::Traffic;
 
 impl World {
     /// Has `home` spend CPU `seconds` on a job, after its earlier such work. Processes that compute there give up half

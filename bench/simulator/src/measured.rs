@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::link::{Link, Traffic};
+use cluster::link::{Link, Traffic};
 
 /// The machines of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]

@@ -1,19 +1,19 @@
-//! Jobs under the product's policy. Each has its own [`Slots`], and asks the [`Ledger`](crate::grants::Ledger) of its home.
+//! Jobs under the product's policy. Each has its own [`Slots`], and asks the [`Ledger`](cluster::grants::Ledger) of its home.
 
 use std::time::Duration;
 
-use crate::choice::{Birth, Options};
-use crate::distance;
-use crate::grants::{self, Answer};
-use crate::learned::{Entry, Record, Run, Usage};
-use crate::link::{Links, Traffic};
-use crate::load::{Known, NodeId};
-use crate::program::Executable;
-use crate::sim::process::Fate;
-use crate::sim::scenario::Job;
-use crate::sim::world::{Event, World};
-use crate::slots::{Move, Outcome, Slots, Step};
-use crate::tuning::LOAD_AGE_MAX;
+use crate::process::Fate;
+use crate::scenario::Job;
+use crate::world::{Event, World};
+use cluster::choice::{Birth, Options};
+use cluster::distance;
+use cluster::grants::{self, Answer};
+use cluster::learned::{Entry, Run, Usage};
+use cluster::link::{Links, Traffic};
+use cluster::load::{Known, NodeId};
+use cluster::program::Executable;
+use cluster::slots::{Move, Outcome, Slots, Step};
+use cluster::tuning::LOAD_AGE_MAX;
 
 /// Interval at which a job asks for offers.
 const OFFERS_EVERY: Duration = Duration::from_secs(1);
@@ -47,8 +47,7 @@ pub(crate) struct Scheduler {
 
 /// What a home learns from one run.
 pub(super) fn lesson(job: &Job) -> Entry {
-    let mut record = Record::default();
-    record.add(Run {
+    let run = Run {
         usage: Usage {
             cpu: job.need.cpu,
             memory: job.need.memory,
@@ -57,8 +56,8 @@ pub(super) fn lesson(job: &Job) -> Entry {
         },
         is_measured: true,
         files: 0,
-    });
-    Entry::new(job.program, &record)
+    };
+    Entry::of_run(job.program, run)
 }
 
 impl World {

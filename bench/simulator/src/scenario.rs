@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use crate::link::Traffic;
-use crate::load::Features;
-use crate::nodes::Terms;
-use crate::program::Program;
-use crate::random::{Random, below};
-use crate::sim::build::Build;
-use crate::sim::topology::Topology;
+use crate::build::Build;
+use crate::topology::Topology;
+use cluster::link::Traffic;
+use cluster::load::Features;
+use cluster::nodes::Terms;
+use cluster::program::Program;
+use cluster::random::{Random, below};
 
 const GIB: f64 = (1u64 << 30) as f64;
 

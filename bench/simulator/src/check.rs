@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use crate::link::Link;
-use crate::sim::build::{Build, SPREAD};
-use crate::sim::measured::{Compilers, Machines, Measured};
-use crate::sim::policy::Policy;
-use crate::sim::scenario::{Machine, Plan, Scenario};
-use crate::sim::{server, world};
+use crate::build::{Build, SPREAD};
+use crate::measured::{Compilers, Machines, Measured};
+use crate::policy::Policy;
+use crate::scenario::{Machine, Plan, Scenario};
+use crate::{server, world};
+use cluster::link::Link;
 
 /// Simulations of one build. Its time depends on which compilers come last.
 const SEEDS: u32 = 16;

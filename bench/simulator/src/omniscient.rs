@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::sim::node::Node;
-use crate::sim::world::World;
-use crate::tuning::THRASHING;
+use crate::node::Node;
+use crate::world::World;
+use cluster::tuning::THRASHING;
 
 /// Nodes of one kind that are considered for a process.
 const SAMPLE: usize = 6;

@@ -1,9 +1,9 @@
 //! The simulator against measurement. `measured.json` is output of `homenode-bench-real`; docs/design/simulation.md has the commands.
 
 use cluster::link::{Link, Traffic};
-use cluster::sim::check::predicted_seconds;
-use cluster::sim::measured::{Machines, Measured, Serial, Width};
-use cluster::sim::server::predict;
+use simulator::check::predicted_seconds;
+use simulator::measured::{Machines, Measured, Serial, Width};
+use simulator::server::predict;
 
 /// Checks all recorded runs on such machines that can be predicted.
 fn check(is_meant: fn(Machines) -> bool) {

@@ -4,20 +4,20 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, HashMap};
 use std::time::Duration;
 
-use crate::distance::{self, THROUGHPUT_MAX};
-use crate::load::{Damped, JOBS_VERSION, Load, NodeId};
-use crate::load_gossip::{Aged, Board, partner};
-use crate::memory_in_transit::Foresight;
-use crate::program::Executable;
-use crate::random::Random;
-use crate::sim::build::{BEGINS, BuildEvent, Building};
-use crate::sim::jobs::{JobKey, Scheduler, lesson};
-use crate::sim::node::Node;
-use crate::sim::omniscient::Omniscient;
-use crate::sim::policy::Policy;
-use crate::sim::process::{Fate, GROWN_AFTER, Process};
-use crate::sim::report::Outcome;
-use crate::sim::scenario::{Plan, Scenario};
+use crate::build::{BEGINS, BuildEvent, Building};
+use crate::jobs::{JobKey, Scheduler, lesson};
+use crate::node::Node;
+use crate::omniscient::Omniscient;
+use crate::policy::Policy;
+use crate::process::{Fate, GROWN_AFTER, Process};
+use crate::report::Outcome;
+use crate::scenario::{Plan, Scenario};
+use cluster::distance::{self, THROUGHPUT_MAX};
+use cluster::load::{Damped, JOBS_VERSION, Load, NodeId};
+use cluster::load_gossip::{Aged, Board, partner};
+use cluster::memory_in_transit::Foresight;
+use cluster::program::Executable;
+use cluster::random::Random;
 
 /// Time in nanoseconds.
 pub(crate) type Nanos = u64;
@@ -141,10 +141,10 @@ impl World {
         }
         for node in 0..world.nodes.len() as u32 {
             let phase =
-                crate::random::below(&mut random, scenario.step.as_nanos() as usize) as Nanos;
+                cluster::random::below(&mut random, scenario.step.as_nanos() as usize) as Nanos;
             world.push(phase, Event::Tick(node, 0));
             world.nodes[node as usize].turn =
-                crate::random::below(&mut random, plan.machines.len()) as u32;
+                cluster::random::below(&mut random, plan.machines.len()) as u32;
         }
         for (at, node) in &plan.failures {
             world.push(at.as_nanos() as Nanos, Event::Fail(*node));
@@ -241,7 +241,7 @@ impl World {
         let entry = known.iter().find(|entry| entry.program() == job.program);
         let p = &mut self.processes[process as usize];
         (p.fate, p.since) = (Fate::There, self.now);
-        p.expected_memory = entry.map_or(0, |entry| entry.record().typical.usage.memory);
+        p.expected_memory = entry.map_or(0, |entry| entry.memory());
     }
 
     /// Lets a process run on this node from now on.

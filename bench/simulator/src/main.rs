@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use cluster::load_gossip::{WINDOW_MAX, steps_to_fill};
-use cluster::sim::ages;
-use cluster::sim::build::Build;
-use cluster::sim::measured::{Machines, Measured};
-use cluster::sim::members::{Members, Network, Spread};
-use cluster::sim::policy::Policy;
-use cluster::sim::report::table;
-use cluster::sim::scenario::{Machine, Plan, Scenario};
-use cluster::sim::topology::Topology;
-use cluster::sim::world::run;
-use cluster::sim::{check, server, svg};
+use simulator::ages;
+use simulator::build::Build;
+use simulator::measured::{Machines, Measured};
+use simulator::members::{Members, Network, Spread};
+use simulator::policy::Policy;
+use simulator::report::table;
+use simulator::scenario::{Machine, Plan, Scenario};
+use simulator::topology::Topology;
+use simulator::world::run;
+use simulator::{check, server, svg};
 
 /// Largest cluster that is simulated: what is needed then still fits 64 GiB.
 const NODES_MAX: u64 = 100_000;

@@ -1,17 +1,17 @@
-//! Parallel builds, batches and pools: jobs whose processes are placed by the product's [`Slots`](crate::slots::Slots).
+//! Parallel builds, batches and pools: jobs whose processes are placed by the product's [`Slots`](cluster::slots::Slots).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::choice::Birth;
-use crate::link::Traffic;
-use crate::program::Program;
-use crate::random::Random;
-use crate::sim::jobs::JobKey;
-use crate::sim::process::Process;
-use crate::sim::scenario::{Job, Need};
-use crate::sim::world::{Event, Nanos, SECOND, World};
-use crate::slots::Pid;
+use crate::jobs::JobKey;
+use crate::process::Process;
+use crate::scenario::{Job, Need};
+use crate::world::{Event, Nanos, SECOND, World};
+use cluster::choice::Birth;
+use cluster::link::Traffic;
+use cluster::program::Program;
+use cluster::random::Random;
+use cluster::slots::Pid;
 
 /// Time at which builds begin: the nodes know of each other by then.
 pub(super) const BEGINS: Nanos = 5 * SECOND;

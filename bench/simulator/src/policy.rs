@@ -1,10 +1,10 @@
 //! The policies that are compared, and how the world asks them.
 
-use crate::evictions::{self, Resident, Step};
-use crate::learned::Usage;
-use crate::load::{Known, NodeId};
-use crate::sim::world::World;
-use crate::tuning::LOAD_AGE_MAX;
+use crate::world::World;
+use cluster::evictions::{self, Resident, Step};
+use cluster::learned::Usage;
+use cluster::load::{Known, NodeId};
+use cluster::tuning::LOAD_AGE_MAX;
 
 /// A policy that decides where processes run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,12 +1,12 @@
-//! Age of load vectors: the gossip of [`load_gossip`](crate::load_gossip) alone, step by step.
+//! Age of load vectors: the gossip of [`load_gossip`](cluster::load_gossip) alone, step by step.
 
 use std::time::Duration;
 
 use rand::seq::SliceRandom;
 
-use crate::load::{Load, NodeId};
-use crate::load_gossip::{Aged, Board, partner};
-use crate::random::Random;
+use cluster::load::{Load, NodeId};
+use cluster::load_gossip::{Aged, Board, partner};
+use cluster::random::Random;
 
 /// Length of a step in this simulation; ages come out in steps.
 const STEP: Duration = Duration::from_secs(1);
@@ -93,7 +93,7 @@ fn vector(node: NodeId, seq: u64) -> Load {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::load_gossip::steps_to_fill;
+    use cluster::load_gossip::steps_to_fill;
 
     /// Fails if `measured` is off the published figure by more than `tolerance`.
     fn near(what: &str, measured: f64, published: f64, tolerance: f64) {

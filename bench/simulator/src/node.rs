@@ -1,12 +1,12 @@
 //! A node of the simulated world: what runs there, and its share of cores and memory.
 
-use crate::grants::Ledger;
-use crate::learned::Learned;
-use crate::load::{Damped, MEASURE_EVERY, Shares, shares};
-use crate::sim::process::Process;
-use crate::sim::scenario::Machine;
-use crate::sim::world::Nanos;
-use crate::tuning::{OWN_PRIORITY, THRASHING};
+use crate::process::Process;
+use crate::scenario::Machine;
+use crate::world::Nanos;
+use cluster::grants::Ledger;
+use cluster::learned::Learned;
+use cluster::load::{Damped, MEASURE_EVERY, Shares, shares};
+use cluster::tuning::{OWN_PRIORITY, THRASHING};
 
 /// A guest that is expected.
 #[derive(Debug, Clone, Copy)]

@@ -2,9 +2,9 @@
 
 use std::fmt::Write;
 
-use crate::sim::policy::Policy;
-use crate::sim::process::{Fate, Process};
-use crate::sim::world::{Nanos, SECOND};
+use crate::policy::Policy;
+use crate::process::{Fate, Process};
+use crate::world::{Nanos, SECOND};
 
 /// Results of one run.
 #[derive(Debug, Clone, Default)]

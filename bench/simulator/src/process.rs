@@ -1,10 +1,10 @@
 //! A process of the simulated world.
 
-use crate::distance;
-use crate::load::Shares;
-use crate::sim::scenario::Job;
-use crate::sim::topology::Topology;
-use crate::sim::world::{Nanos, SECOND};
+use crate::scenario::Job;
+use crate::topology::Topology;
+use crate::world::{Nanos, SECOND};
+use cluster::distance;
+use cluster::load::Shares;
 
 /// Share of its memory that a process has at once; all of it after [`GROWN_AFTER`] of its CPU time.
 const MEMORY_AT_FIRST: f64 = 0.25;

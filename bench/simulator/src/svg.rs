@@ -2,8 +2,8 @@
 
 use std::fmt::Write;
 
-use crate::sim::policy::Policy;
-use crate::sim::report::Outcome;
+use crate::policy::Policy;
+use crate::report::Outcome;
 
 const WIDTH: f64 = 720.0;
 const HEIGHT: f64 = 420.0;
