@@ -42,7 +42,7 @@ section_server() { run homenode-bench-real --server ripgrep --ways ideal,first,a
 section_processors() { run bench/processors.py target/release/mosexec; }
 section_whole() { run homenode-bench-real --whole; }
 section_width() { run homenode-bench-real --width --turns 3; }
-section_census() { run homenode-bench-real --census --turns 3 bench/census/*.sh bench/real/{linux,ripgrep}.sh; }
+section_census() { run homenode-bench-real --census --turns 3; }
 section_two() { over make --unprivileged $lan $wan; }
 section_home() { over tiny configure --ways first $lan; }
 section_guest() {

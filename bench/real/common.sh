@@ -7,6 +7,7 @@
 #   ideal                  does it with $NODES compilers or workers, each started by the program $PLACE; --server does not need it
 #   workers                prints the size of a pool that does not follow the number of cores; optional
 #   has_threads            says that it is one process, which the census starts on the server; optional
+#   is_long                says that it takes minutes, so that the census leaves the small laptop out; optional
 #   with_distcc [PREFIX]   does it with distcc; optional
 #   result                 prints what must be the same after each run
 #   variants               prints a line for each job that the script is, beginning with its $VARIANT; optional

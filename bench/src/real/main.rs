@@ -62,25 +62,27 @@ struct Options {
     /// Instead of clusters, an ordinary user's laptop and a server with a better processor, by ssh. One process computes at a time, there
     #[arg(long, conflicts_with_all = ["nodes", "percent"])]
     server: bool,
-    /// Instead, the everyday jobs of bench/census under -j, on such a laptop with a server that has nothing but sshd. Times are
-    /// relative to the laptop alone
-    #[arg(long, conflicts_with_all = ["nodes", "percent", "server"])]
+    /// Instead, the everyday jobs of bench/census, on such a laptop with a server that has nothing but sshd: under --whole and
+    /// under -j. Gives a table of elapsed times
+    #[arg(long, conflicts_with_all = ["nodes", "percent", "server", "cable", "ways", "figures"])]
     census: bool,
+    /// The machines of --census
+    #[arg(long, value_delimiter = ',', default_value = "large,lan,wan")]
+    pairs: Vec<census::Pair>,
     /// Instead, such a laptop that claims 8 cores and a server that claims 64, under -j --spare-home. Gives the CPU time of each
     /// thread that serves the whole job, and the bounds that follow. Times are relative to the native CPU time
     #[arg(long, conflicts_with_all = ["nodes", "percent", "server", "census"])]
     width: bool,
-    /// Instead, the laptop and the server of --census, under --whole. Jobs are those of bench/real and of bench/census
+    /// Instead, a laptop and such a server of one core each, under --whole. Jobs are those of bench/real and of bench/census
     #[arg(long, conflicts_with_all = ["nodes", "percent", "server", "census", "width", "ways", "turns", "figures"])]
     whole: bool,
     /// With --census or --whole: record both cores with perf, and print where their time has gone
     #[arg(long)]
     account: bool,
-    /// The cable between two machines; with --server, --census, --whole or --width the default is 10,200
+    /// The cable between two machines; with --server, --whole or --width the default is 10,200
     #[arg(long, value_name = "MS,MBIT", default_value = "0.2,1000")]
     #[arg(
         default_value_if("server", "true", "10,200"),
-        default_value_if("census", "true", "10,200"),
         default_value_if("whole", "true", "10,200"),
         default_value_if("width", "true", "10,200")
     )]
@@ -91,11 +93,10 @@ struct Options {
         value_delimiter = ',',
         default_value = "ideal,first,again,distcc,pump",
         default_value_if("server", "true", "ideal,first,again,like,wide"),
-        default_value_if("census", "true", "alone,first,again"),
         default_value_if("width", "true", "ideal,first,again")
     )]
     ways: Vec<Way>,
-    /// Repeat those runs so often, each time in a new cluster. The tables of --census and --width then have medians and ranges
+    /// Repeat those runs so often, each time in a new cluster. The tables of --census and --width then have medians
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
     turns: u8,
     /// Options of mosexec in place of -j; with --server, --census or --width, further ones
@@ -117,14 +118,11 @@ struct Options {
 
 impl Options {
     fn set_ups(&self) -> Vec<SetUp> {
-        if self.whole {
+        if self.whole || self.census {
             return Vec::new();
         }
         if self.server {
             return vec![SetUp::Server(self.cable)];
-        }
-        if self.census {
-            return vec![SetUp::Census(self.cable)];
         }
         if self.width {
             return vec![SetUp::Width(self.cable)];
@@ -160,14 +158,10 @@ fn bench(options: &Options) -> Result<()> {
         nix::unistd::geteuid().is_root(),
         "emulated nodes need network namespaces and cgroups: run this as root"
     );
-    let (unfit, remedy): (&[Way], _) = match (options.server, options.census) {
-        (true, _) => (
+    let (unfit, remedy): (&[Way], _) = match options.server {
+        true => (
             &[Way::Distcc, Way::Pump],
             "distcc and pump need a cluster: leave out --server",
-        ),
-        (_, true) => (
-            &[Way::Ideal, Way::Like, Way::Wide, Way::Distcc, Way::Pump],
-            "of the census are alone, first and again",
         ),
         _ if options.width => (
             &[Way::Alone, Way::Like, Way::Wide, Way::Distcc, Way::Pump],
@@ -182,14 +176,13 @@ fn bench(options: &Options) -> Result<()> {
         !unfit.iter().any(|way| options.ways.contains(way)),
         "the ways {remedy}"
     );
-    let names = match options.census {
-        true => census::scripts(&options.jobs)?,
-        false if options.whole => options
-            .jobs
-            .iter()
-            .map(|name| census::script_or_name(name))
-            .collect(),
-        false => options.jobs.clone(),
+    ensure!(
+        !options.ways.contains(&Way::Rsync),
+        "the way rsync is only for --census"
+    );
+    let names = match options.jobs.is_empty() {
+        true => census::names()?,
+        false => Vec::from_iter(options.jobs.iter().map(|name| census::script_or_name(name))),
     };
     let jobs = names.iter().map(|name| Job::prepare(name, &options.store));
     let jobs = Vec::from_iter(jobs.collect::<Result<Vec<_>>>()?.into_iter().flatten());
@@ -197,6 +190,7 @@ fn bench(options: &Options) -> Result<()> {
         return Ok(());
     }
     let mut are_right = !options.whole || whole::measure(&jobs, options.cable, options)?;
+    are_right &= !options.census || census::measure(&jobs, options)?;
     let mut figures = Figures::open(options.figures.as_deref())?;
     for set_up in options.set_ups() {
         println!("{}", set_up.describe());
@@ -211,13 +205,6 @@ fn bench(options: &Options) -> Result<()> {
         if options.width {
             print!("\n{}", width::table(figures.turns()));
         }
-        if options.census {
-            let is_parallel = |name: &str| {
-                jobs.iter()
-                    .any(|job| job.name == name && !job.defines("has_threads"))
-            };
-            print!("\n{}", census::table(figures.turns(), is_parallel));
-        }
     }
     let store = options.store.display();
     ensure!(
@@ -230,7 +217,7 @@ fn bench(options: &Options) -> Result<()> {
 /// Runs a job in each way, and prints the figures. Returns whether all runs under mosexec gave the result of the reference.
 fn compare(job: &Job, set_up: SetUp, options: &Options, figures: &mut Figures) -> Result<bool> {
     let is_asked = |way| options.ways.contains(&way);
-    let reference = match options.census || is_asked(Way::Alone) && !is_asked(Way::Ideal) {
+    let reference = match is_asked(Way::Alone) && !is_asked(Way::Ideal) {
         true => Way::Alone,
         false => Way::Ideal,
     };
@@ -273,9 +260,6 @@ fn compare(job: &Job, set_up: SetUp, options: &Options, figures: &mut Figures) -
         }
     }
     job.hide_files(&rack)?;
-    if options.census {
-        testbed::server::strip(&rack)?;
-    }
     ours.into_iter()
         .try_fold(true, |are_right, way| Ok(show(way)? && are_right))
 }

@@ -45,6 +45,8 @@ pub(crate) enum Way {
     Ideal,
     /// Without Homenode, on the home node
     Alone,
+    /// With --census: copied to the server by rsync, run by ssh, and copied back
+    Rsync,
     /// Under mosexec
     First,
     /// The same once more, with warm caches

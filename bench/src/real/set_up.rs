@@ -9,8 +9,8 @@ use bench::distcc;
 use cluster::link::Link;
 use simulator::measured::Machines;
 use testbed::cable::Shape;
-use testbed::cgroup::Cgroup;
-use testbed::rack::{Cpu, HOME, Rack};
+use testbed::cgroup::{Cgroup, QUOTA_MIN};
+use testbed::rack::{Cpu, FAR, HOME, Rack};
 use testbed::{hardware, server};
 
 use crate::job::Job;
@@ -23,6 +23,11 @@ const UNDER_MOSEXEC: &str =
     r#"run exec mosexec --report --timeline "$TIMELINE" ${STATS:+--stats "$STATS"} $OPTIONS --"#;
 
 const AS_WHOLE: &str = "run exec mosexec --whole --report $OPTIONS --";
+
+/// What rsync leaves out: the job's tools, which count as installed on the server.
+const TOOLS: &str = "--exclude={/venv,/rust,/cargo,/node-bin,node_modules}";
+/// The laptop's share of a core beside a large server, which has the rest of two cores.
+const SMALL_SHARE: f64 = 0.25;
 
 /// Emulated machines.
 #[derive(Debug, Clone, Copy)]
@@ -37,6 +42,8 @@ pub(crate) enum SetUp {
     Census(Shape),
     /// The same, for jobs under `--whole`.
     Whole(Shape),
+    /// The same, with a server that has seven times the CPU time of the laptop.
+    Large(Shape),
     /// A laptop and a server that share this machine's cores, and claim [more](crate::width).
     Width(Shape),
 }
@@ -45,7 +52,11 @@ impl SetUp {
     pub(crate) fn is_server(self) -> bool {
         matches!(
             self,
-            SetUp::Server(_) | SetUp::Census(_) | SetUp::Whole(_) | SetUp::Width(_)
+            SetUp::Server(_)
+                | SetUp::Census(_)
+                | SetUp::Whole(_)
+                | SetUp::Large(_)
+                | SetUp::Width(_)
         )
     }
 
@@ -57,6 +68,10 @@ impl SetUp {
             SetUp::Census(cable) | SetUp::Whole(cable) => {
                 format!("a laptop and a bare server of one core each, {cable}")
             }
+            SetUp::Large(cable) => format!(
+                "a laptop of {SMALL_SHARE} cores and a bare server of {}, {cable}",
+                2.0 - SMALL_SHARE
+            ),
             SetUp::Width(cable) => format!(
                 "a laptop that claims {LAPTOP_CORES} cores and a server that claims {SERVER_CORES}, {cable}"
             ),
@@ -76,9 +91,10 @@ impl SetUp {
                 share: f64::from(percent) / 100.0,
                 link: Link::LOOPBACK,
             },
-            SetUp::Server(cable) | SetUp::Census(cable) | SetUp::Whole(cable) => {
-                Machines::Server(cable.link())
-            }
+            SetUp::Server(cable)
+            | SetUp::Census(cable)
+            | SetUp::Whole(cable)
+            | SetUp::Large(cable) => Machines::Server(cable.link()),
             SetUp::Width(cable) => Machines::Wide(cable.link()),
         }
     }
@@ -93,10 +109,17 @@ impl SetUp {
             SetUp::Server(cable)
             | SetUp::Census(cable)
             | SetUp::Whole(cable)
+            | SetUp::Large(cable)
             | SetUp::Width(cable) => {
                 let mut cpus = two_counted_cores()?;
                 if let SetUp::Width(_) = self {
                     cpus.iter_mut().for_each(|cpu| cpu.core = None);
+                }
+                if let SetUp::Large(_) = self {
+                    let period = QUOTA_MIN.div_f64(SMALL_SHARE);
+                    let limited = |share| Cgroup::limited(share, period.mul_f64(share)).map(Some);
+                    cpus[0].group = limited(SMALL_SHARE)?;
+                    (cpus[1].core, cpus[1].group) = (None, limited(2.0 - SMALL_SHARE)?);
                 }
                 let rack = Rack::without_daemons(cpus, Some(cable))?;
                 server::set_up(&rack).map(|()| rack)
@@ -117,12 +140,15 @@ impl SetUp {
         match self {
             SetUp::Server(_) => on_laptop(server::command(rack, &timeout), rack, job, way, given),
             SetUp::Census(_) => in_census(server::command(rack, &timeout), rack, job, way, given),
-            SetUp::Whole(_) => {
+            SetUp::Large(_) if way == Way::Rsync => {
+                by_rsync(server::command(rack, &timeout), rack, job)
+            }
+            SetUp::Whole(_) | SetUp::Large(_) => {
                 let mut command = server::command(rack, &timeout);
                 add_script(&mut command, rack, job, way, AS_WHOLE)?;
                 command.env(
                     "OPTIONS",
-                    format!("--ssh {} {}", server::NAME, given.unwrap_or_default()),
+                    format!("-j --ssh {} {}", server::NAME, given.unwrap_or_default()),
                 );
                 Ok(command)
             }
@@ -224,6 +250,26 @@ fn in_census(
             ),
         )
         .env("HOMENODE_SSH_HOSTS", server::NAME);
+    Ok(command)
+}
+
+/// The server has the files of the last run, and the login is ready, as both are in a repeated run under `--whole`.
+fn by_rsync(mut command: Command, rack: &Rack, job: &Job) -> Result<Command> {
+    let work = job.call(r#"packages rsync >&2; rsync -a --delete ./ ../copy; echo -n "$work""#)?;
+    rack.sh(FAR, &format!("mount --bind '{work}/../copy' '{work}'"))?;
+    let (name, script) = (server::NAME, rack.work().join("job.sh"));
+    fs::write(&script, job.as_one_script("MAKEFLAGS=-j$(nproc) run")?)?;
+    chown(&script, Some(server::USER), None)?;
+    let (ssh, script) = (
+        format!("ssh -S {}/login", rack.work().display()),
+        script.display(),
+    );
+    let log_in = format!("{ssh} -fMN {name} &> /dev/null");
+    testbed::programs::output(&mut server::command(rack, &["bash", "-c", &log_in]))?;
+    let rsync = format!("rsync -az --delete -e '{ssh}' {TOOLS}");
+    command.args(["bash", "-ec"]).arg(format!(
+        "{rsync} '{work}/' '{name}:{work}'; {ssh} {name} bash -e {script}; {rsync} '{name}:{work}/' '{work}'"
+    ));
     Ok(command)
 }
 

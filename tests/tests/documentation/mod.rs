@@ -315,7 +315,7 @@ fn commands_that_are_not_run_exist() {
 
 /// All manifests of the workspace, one after the other.
 fn manifests() -> String {
-    let directories = [root(), root().join("crates")];
+    let directories = [root(), root().join("crates"), root().join("bench")];
     let entries = directories
         .iter()
         .flat_map(|d| fs::read_dir(d).expect("a directory"));
