@@ -184,6 +184,7 @@ mod interrupted_calls {
 /// Processes at and beyond the limits of Homenode.
 mod outgrown {
     use homenode_tests::{Case, Way, check, guest};
+    use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
     fn many(what: &str, count: u32) -> Case {
         let case = guest("outgrown").argument(what);
@@ -204,14 +205,26 @@ mod outgrown {
         }
     }
 
+    /// All of them are guests, if this machine's limit of descriptors has room for them.
+    fn thousands(what: &str) -> Case {
+        const COUNT: u32 = 3000;
+        let files = Resource::RLIMIT_NOFILE;
+        let (_, hard) = getrlimit(files).expect("the limit");
+        setrlimit(files, hard, hard).expect("a raised limit");
+        match image::capacity::suffices_for(COUNT as usize + 1) {
+            true => many(what, COUNT),
+            false => many(what, COUNT).needs_home("the hard limit of descriptors is too low"),
+        }
+    }
+
     #[test]
     fn campaign_processes() {
-        check(Way::Elsewhere, &many("processes", 3000));
+        check(Way::Elsewhere, &thousands("processes"));
     }
 
     #[test]
     fn campaign_threads() {
-        check(Way::Elsewhere, &many("threads", 3000));
+        check(Way::Elsewhere, &thousands("threads"));
     }
 
     #[test]
