@@ -281,7 +281,9 @@ fn no_userfaultfd(error: &io::Error) -> String {
         }
         _ => "as root: chmod 666 /dev/userfaultfd",
     };
-    format!("/dev/userfaultfd cannot be opened ({error}), so they resume later; {remedy}")
+    format!(
+        "not on this machine, which cannot open /dev/userfaultfd ({error}), so some moves pause for longer; {remedy}"
+    )
 }
 
 /// The configuration, as far as it names things that may not be there.

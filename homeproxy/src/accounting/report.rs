@@ -86,6 +86,7 @@ impl Figures {
         let alone = time((self.cpu_us() / self.home_cores) as u64);
         let gain = match self.cores() / self.home_cores {
             gain @ GAIN_MIN.. => format!("a speed-up of about {gain:.1}"),
+            1.0.. => "too close to tell; time the command without mosexec".to_owned(),
             _ => "no evident gain".to_owned(),
         };
         format!("{elapsed}; its CPU time would keep home busy for {alone}: {gain}")
@@ -168,7 +169,7 @@ fn waste_in_words(waste: &Waste) -> String {
             Why::TooFar => "the network would cost more than a core saves",
             Why::Short => "processes might end before a move has paid",
             Why::JustCame | Why::BacksOff => "processes paused between moves",
-            Why::HasSlot => "further programs were expected",
+            Why::HasSlot => "the core was kept for the job's next program",
             Why::NoMemory => "memory was short",
             Why::NoGain | Why::HomeIdle => "no move would gain time",
             Why::Locked | Why::KeptHome | Why::MovesAreOff => "options forbade moves",
@@ -299,7 +300,7 @@ mod tests {
             home_cores: 1.0,
             ..large_home
         };
-        assert!(close.report()[0].ends_with("no evident gain"));
+        assert!(close.report()[0].ends_with("time the command without mosexec"));
     }
 
     #[test]
