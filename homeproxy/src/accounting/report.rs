@@ -1,5 +1,7 @@
 //! `mosexec --report`: where the time of a job went, in about ten lines. Pure.
 
+use std::cmp::Reverse;
+
 use cluster::explanation::Why;
 
 use crate::accounting::advice::{advice, for_whole};
@@ -160,7 +162,8 @@ impl Figures {
 }
 
 fn waste_in_words(waste: &Waste) -> String {
-    let reason = |(why, us): &(Why, u64)| {
+    let mut reasons = Vec::<(&str, u64)>::new();
+    for (why, us) in &waste.reasons {
         let words = match why {
             Why::Waits => "hosts were started, or got files",
             Why::InTransit => "processes moved",
@@ -175,9 +178,13 @@ fn waste_in_words(waste: &Waste) -> String {
             Why::Locked | Why::KeptHome | Why::MovesAreOff => "options forbade moves",
             _ => "processes could not leave: see `mosps --why`",
         };
-        format!("{words} ({})", time(*us))
-    };
-    let reasons = list(waste.reasons.iter().map(reason));
+        match reasons.iter_mut().find(|(known, _)| *known == words) {
+            Some((_, sum)) => *sum += us,
+            None => reasons.push((words, *us)),
+        }
+    }
+    reasons.sort_by_key(|(_, us)| Reverse(*us));
+    let reasons = list((reasons.iter()).map(|(words, us)| format!("{words} ({})", time(*us))));
     format!(
         "{}, for {} while processes waited: {reasons}",
         waste.node,
@@ -349,5 +356,19 @@ mod tests {
         assert_eq!(report.len(), 9);
         assert_eq!(report[0], "elapsed          0 s, all of it at home");
         assert_eq!(report[4], "  by call        none");
+    }
+
+    #[test]
+    fn reasons_with_the_same_words_are_added() {
+        let waste = Waste {
+            node: "box".to_owned(),
+            reasons: vec![
+                (Why::InTransit, 3_000_000),
+                (Why::BacksOff, 2_000_000),
+                (Why::JustCame, 2_000_000),
+            ],
+        };
+        let expected = "processes paused between moves (4.0 s), processes moved (3.0 s)";
+        assert!(waste_in_words(&waste).ends_with(expected));
     }
 }
