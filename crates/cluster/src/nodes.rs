@@ -183,9 +183,14 @@ impl Nodes {
         let mut former = std::mem::take(&mut self.all);
         for offer in offers {
             let load = offer.load;
+            // The first offer shows the job's own start as a burst at home. Only the daemon knows what has lasted until then.
+            let before = match load.node == self.home && load.guests == 0 {
+                true => load.runnable_own.into(),
+                false => f64::INFINITY,
+            };
             let mut node = former.remove(&load.node).unwrap_or_else(|| Node {
                 offer: *offer,
-                strangers: [f64::INFINITY; 2],
+                strangers: [before; 2],
                 ours: 0.0,
                 files: HashMap::new(),
                 not_before: Duration::ZERO,

@@ -50,6 +50,8 @@ pub(crate) struct Meter {
     samples: u32,
     /// The last one.
     last: Wanting,
+    /// Threads besides guests that the last examination of all processes has found.
+    rivals: f64,
     pace: Pace,
 }
 
@@ -90,6 +92,7 @@ impl Meter {
             tries: configured.map_or(TRIES - 1, |_| 0),
             samples: 0,
             last: Wanting::default(),
+            rivals: 0.0,
             pace: Pace::new(),
         }
     }
@@ -97,7 +100,8 @@ impl Meter {
     /// Takes one sample. `runtimes` are the processes that run guests here.
     ///
     /// With only a part of the machine's CPUs or their time, all processes have to be examined,
-    /// which is done for every fifth sample, and again while guests seem to have rivals: a burst must not count as lasting.
+    /// which is done for every fifth sample at most. Its result stands for all samples until the next one, so a burst would seem
+    /// to last: a thread counts only when a second examination has found it, too.
     pub(crate) fn sample(&mut self, runtimes: &[u32]) -> Wanting {
         if self.tries > 0 {
             (self.tries, self.speed) = (self.tries - 1, self.speed.max(self.share * speed()));
@@ -105,7 +109,8 @@ impl Meter {
         let number = self.samples;
         self.samples = number.wrapping_add(1);
         let is_whole = self.cpus.is_none() && self.quota.is_none();
-        let has_rivals = !runtimes.is_empty() && self.last.all > self.last.guests;
+        let is_unconfirmed = self.rivals > self.last.all - self.last.guests;
+        let has_rivals = is_unconfirmed || !runtimes.is_empty() && self.rivals > 0.0;
         let Some(began) = self
             .pace
             .begin()
@@ -122,12 +127,25 @@ impl Meter {
             (None, None) => f64::from(procs_running().saturating_sub(1)),
         };
         let guests: f64 = runtimes.iter().map(|pid| f64::from(guests_of(*pid))).sum();
+        let rivals = (all - guests).max(0.0);
+        let counted = match is_whole {
+            true => rivals,
+            false => self.confirm(rivals),
+        };
         self.last = Wanting {
-            all: all.max(guests),
+            all: guests + counted,
             guests,
         };
-        self.pace.end(began);
+        // New rivals are examined again with the next sample.
+        if counted == rivals || is_unconfirmed {
+            self.pace.end(began);
+        }
         self.last
+    }
+
+    /// Returns those of the `rivals` of this examination that the last one has found, too.
+    fn confirm(&mut self, rivals: f64) -> f64 {
+        rivals.min(std::mem::replace(&mut self.rivals, rivals))
     }
 }
 
@@ -224,6 +242,13 @@ mod tests {
         assert_eq!(in_whole_cores(0.5, 2.0), (1, 1.0));
         assert_eq!(in_whole_cores(1.0, 2.0), (1, 2.0));
         assert_eq!(in_whole_cores(1.5, 2.0), (2, 1.5));
+    }
+
+    #[test]
+    fn a_rival_counts_from_its_second_examination_until_it_is_gone() {
+        let mut meter = Meter::new(None, Some(1.0));
+        let counted = [1.0, 0.0, 1.0, 3.0, 3.0, 0.0].map(|rivals| meter.confirm(rivals));
+        assert_eq!(counted, [0.0, 0.0, 0.0, 1.0, 3.0, 0.0]);
     }
 
     #[test]

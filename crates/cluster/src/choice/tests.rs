@@ -310,3 +310,13 @@ fn a_guest_does_not_go_home_to_push_other_guests_aside() {
     };
     assert_eq!(decide(waiting), (HOME, Why::Forwarding));
 }
+
+#[test]
+fn a_burst_at_home_before_the_first_offer_drives_nothing_away() {
+    let burst = Load {
+        runnable_own: 0.0,
+        ..busy(0, 1, 2.0)
+    };
+    assert_eq!(decide(|case| case.loads[0] = burst).0, HOME);
+    assert_eq!(decide(|case| case.loads[0] = busy(0, 1, 2.0)).0, HOST);
+}
