@@ -111,9 +111,9 @@ pub struct Usage {
 pub fn next_change_counting() -> Option<(i32, Change, Usage)> {
     let mut usage = std::mem::MaybeUninit::<libc::rusage>::zeroed();
     let (tid, change) = wait4(-1, libc::WNOHANG, Some(&mut usage)).ok()??;
-    // SAFETY: the structure has no padding, and consists of zeros or of what the kernel has written.
-    let words =
-        unsafe { std::mem::transmute::<std::mem::MaybeUninit<libc::rusage>, [u64; 18]>(usage) };
+    // SAFETY: the structure begins with the kernel's 18 words, and has no padding; musl reserves more behind them. It consists
+    // of zeros or of what the kernel has written.
+    let words = unsafe { usage.as_ptr().cast::<[u64; 18]>().read() };
     Some((tid, change, Usage { words }))
 }
 
