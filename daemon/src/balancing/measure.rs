@@ -100,8 +100,8 @@ impl Meter {
     /// Takes one sample. `runtimes` are the processes that run guests here.
     ///
     /// With only a part of the machine's CPUs or their time, all processes have to be examined,
-    /// which is done for every fifth sample at most. Its result stands for all samples until the next one, so a burst would seem
-    /// to last: a thread counts only when a second examination has found it, too.
+    /// which is done for every fifth sample, and sooner if there seem to be rivals. Its result stands until the next examination, so a
+    /// burst would seem to last: a thread counts only when a second examination has found it, too.
     pub(crate) fn sample(&mut self, runtimes: &[u32]) -> Wanting {
         if self.tries > 0 {
             (self.tries, self.speed) = (self.tries - 1, self.speed.max(self.share * speed()));
