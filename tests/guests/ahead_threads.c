@@ -143,8 +143,11 @@ int main(void)
     pid_t child = CHILD({
         for (int i = 0; i < 200; i++) {
             await(to_thread[0]);
-            if (i % 10 == 9)
+            if (i % 10 == 9) {
                 EQUAL(shown_position(reader, fd + 1), (7 + i / 10) * PIECE);
+                /* A forwarded call: at the next look, only the reader's deputy lags behind. */
+                OKAY(kill(reader, 0));
+            }
             tell(to_main[1]);
         }
     });

@@ -119,6 +119,13 @@ fn the_offset_of_a_neighbour_with_a_busy_lane_is_current() {
     check(Way::Elsewhere, &case);
 }
 
+/// A guest reads the descriptors of a neighbour in `/proc` just as the neighbour's deputy begins to catch up.
+#[test]
+fn the_descriptors_of_a_neighbour_that_is_catching_up_are_current() {
+    let case = guest("ahead_threads").env("HOMENODE_FAULT", "slow-replay");
+    check(Way::Elsewhere, &case);
+}
+
 /// Every timeout and every partial result of the table of system calls. The guest fails for one that it has no case
 /// for.
 mod interrupted_calls {

@@ -8,6 +8,7 @@ use std::collections::HashSet;
 use std::io;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::time::Duration;
 
 use nix::sys::signal::{Signal, raise};
 
@@ -103,6 +104,9 @@ pub const POINTS: &[&str] = &[
     // Use of the lanes of other guests, to have their deputies catch up: other threads hold them, and home's barrier does it.
     "busy-lanes",
     //
+    // A barrier looks at a deputy that is about to catch up: by pauses, the deputy begins in the middle of that look.
+    "slow-replay",
+    //
     // A request of the tracer at a fork, at home or at a host: the process ends, with a message.
     "trace-home",
     "trace",
@@ -166,6 +170,13 @@ pub fn point_after_first(name: &'static str) -> io::Result<()> {
         true => Err(error),
         false => Ok(()),
     })
+}
+
+/// Sleeps if the fault at this point is wanted, as a thread does that has lost its processor.
+pub fn pause_point(name: &'static str, millis: u64) {
+    if point(name).is_err() {
+        std::thread::sleep(Duration::from_millis(millis));
+    }
 }
 
 /// Kills this process if that is wanted here and now.

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
+use protocol::fault_injection::pause_point;
+
 use super::replay;
 use crate::hosts::Host;
 use crate::job::Job;
@@ -27,14 +29,13 @@ pub(super) fn wait(job: &Job, host: &Arc<Host>) {
             {
                 continue;
             }
-            let is_idle = |thread: &&Arc<DeputyThread>| replay::is_idle(thread);
-            if deputy.replay().is_under_way() {
-                is_any_behind = true;
-            } else if let Some(idle) = job.deputies.threads_of(deputy).iter().find(is_idle) {
-                is_any_behind = true;
-                if since.elapsed() > LANE_WITHIN {
-                    replay::make_quick_calls(job, idle);
-                }
+            pause_point("slow-replay", 5);
+            let threads = job.deputies.threads_of(deputy);
+            is_any_behind |= threads.iter().any(|thread| will_catch_up(thread));
+            if since.elapsed() > LANE_WITHIN
+                && let Some(idle) = threads.iter().find(|thread| replay::is_idle(thread))
+            {
+                replay::make_quick_calls(job, idle);
             }
         }
         if !is_any_behind {
@@ -42,4 +43,9 @@ pub(super) fn wait(job: &Job, host: &Arc<Host>) {
         }
         std::thread::sleep(CHECK_INTERVAL);
     }
+}
+
+/// Whether `thread` is catching up, or soon can. Only a call of its guest can block it: the home proxy's own calls return.
+fn will_catch_up(thread: &DeputyThread) -> bool {
+    !thread.is_over.load(SeqCst) && thread.request.load(SeqCst) == 0
 }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use protocol::fault_injection::pause_point;
 use protocol::messages::calls::GONE;
 use reasons::Reason;
 use sys::errno::RESTARTS;
@@ -35,6 +36,9 @@ const FULL_PAUSE: Duration = Duration::from_millis(1);
 /// Has `thread` make the calls that wait for its process.
 pub(crate) fn catch_up(job: &Job, thread: &DeputyThread) {
     let replay = thread.deputy.replay();
+    if replay.has_quick_call() {
+        pause_point("slow-replay", 2);
+    }
     let _making = lock(&replay.making);
     make_while(job, thread, || true);
 }
@@ -140,6 +144,7 @@ fn call<const N: usize>(
     args: impl Fn(u64) -> [u64; N],
 ) -> i64 {
     let mut mailbox = thread.own_mailbox();
+    pause_point("slow-replay", 8);
     while !thread.is_over.load(Ordering::SeqCst) && !thread.deputy.recovery().is_frozen() {
         mailbox.data()[..data.len()].copy_from_slice(data);
         let at = thread.place.address + mailbox.data_offset();
