@@ -9,7 +9,6 @@ use protocol::fault_injection::pause_point;
 use super::replay;
 use crate::hosts::Host;
 use crate::job::Job;
-use crate::process::deputy::DeputyThread;
 
 /// Time after which the log's thread has a deputy catch up itself: the request of its host may be behind the barrier.
 const LANE_WITHIN: Duration = Duration::from_millis(100);
@@ -29,12 +28,12 @@ pub(super) fn wait(job: &Job, host: &Arc<Host>) {
             {
                 continue;
             }
-            pause_point("slow-replay", 5);
+            // In this order: a thread that stops being idle in order to catch up is under way by then.
             let threads = job.deputies.threads_of(deputy);
-            is_any_behind |= threads.iter().any(|thread| will_catch_up(thread));
-            if since.elapsed() > LANE_WITHIN
-                && let Some(idle) = threads.iter().find(|thread| replay::is_idle(thread))
-            {
+            let idle = threads.iter().find(|thread| replay::is_idle(thread));
+            pause_point("slow-replay", 5);
+            is_any_behind |= idle.is_some() || deputy.replay().is_under_way();
+            if let Some(idle) = idle.filter(|_| since.elapsed() > LANE_WITHIN) {
                 replay::make_quick_calls(job, idle);
             }
         }
@@ -43,9 +42,4 @@ pub(super) fn wait(job: &Job, host: &Arc<Host>) {
         }
         std::thread::sleep(CHECK_INTERVAL);
     }
-}
-
-/// Whether `thread` is catching up, or soon can. Only a call of its guest can block it: the home proxy's own calls return.
-fn will_catch_up(thread: &DeputyThread) -> bool {
-    !thread.is_over.load(SeqCst) && thread.request.load(SeqCst) == 0
 }

@@ -119,7 +119,7 @@ pub(crate) struct DeputyThread {
     pub(crate) mailbox_address: u64,
     /// Mailbox of the thread; held by the lane thread during a call.
     pub(crate) mailbox: Arc<Ranked<Mailbox>>,
-    /// Request under way; 0: none, whatever else the thread has been handed.
+    /// Request under way, for interruption; 0: none, whatever else the thread has been handed.
     pub(crate) request: AtomicU64,
     /// Request that is to be interrupted. It may not have arrived yet, since it comes on another
     /// connection.
