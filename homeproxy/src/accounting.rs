@@ -2,6 +2,7 @@
 
 pub(crate) mod advice;
 pub(crate) mod call_counts;
+pub(crate) mod counting_filter;
 pub(crate) mod cpu_time;
 pub(crate) mod fact;
 pub(crate) mod idle_time;

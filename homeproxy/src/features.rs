@@ -120,7 +120,13 @@ impl Features {
                     if !self.job.setup.quiet
                         && let Some(file) = &program.new.file
                     {
-                        crate::setuid::explain(program.pid(), file);
+                        let pid = program.pid();
+                        let status = || {
+                            self.job
+                                .accounts
+                                .hide_filter(pid, sys::proc_text::status(pid))
+                        };
+                        crate::setuid::explain(pid, file, status);
                     }
                     self.placement.place(core, program);
                 }

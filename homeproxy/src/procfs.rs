@@ -405,7 +405,13 @@ impl<'a> Open<'a> {
             // Without a body the deputy's own text is the best there is.
             _ => return body,
         };
-        let (deputy, is_stopped) = self.deputys_text()?;
+        let (mut deputy, is_stopped) = self.deputys_text()?;
+        if matches!(self.named.file, BodyFile::Status) {
+            deputy = self
+                .procfs
+                .accounts
+                .hide_filter(self.subject.deputy.pid, deputy);
+        }
         let deputy = self
             .procfs
             .cpus

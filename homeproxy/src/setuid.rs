@@ -4,7 +4,7 @@ use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 
 use nix::sys::statvfs::{FsFlags, statvfs};
-use sys::proc_text::{self, status_field};
+use sys::proc_text::status_field;
 
 use crate::user_message;
 
@@ -12,8 +12,9 @@ use crate::user_message;
 const WORK_WITHOUT: [&str; 3] = ["mount", "ping", "ping6"];
 
 /// Tells the user if the executable `file` that process `pid` has just executed would have privileges outside the job, and has none.
-pub(crate) fn explain(pid: i32, file: &Metadata) {
-    if let Some(name) = denied_program(pid, file) {
+/// `status` reads the text of `/proc/PID/status`.
+pub(crate) fn explain(pid: i32, file: &Metadata, status: impl Fn() -> String) {
+    if let Some(name) = denied_program(pid, file, status) {
         let text = format!(
             "{name} is setuid, but gains no privileges within a job, which is traced: run it outside of mosexec"
         );
@@ -21,10 +22,10 @@ pub(crate) fn explain(pid: i32, file: &Metadata) {
     }
 }
 
-fn denied_program(pid: i32, file: &Metadata) -> Option<String> {
+fn denied_program(pid: i32, file: &Metadata, status: impl Fn() -> String) -> Option<String> {
     (file.mode() & libc::S_ISUID != 0).then_some(())?;
     let program = format!("/proc/{pid}/exe");
-    let status = proc_text::status(pid);
+    let status = status();
     let effective: u32 = status_field(&status, "Uid:")?
         .split_whitespace()
         .nth(1)?

@@ -23,7 +23,8 @@ fn of_user(case: Case, groups: &str) -> Case {
         umask 022
         dir=$(mktemp -d -p /tmp) && trap 'rm -r "$dir"' EXIT && chmod 755 "$dir"
         if [ -x "${{1%/*}}/homenode-runtime" ]; then
-            cp "${{1%/*}}"/{{mosexec,homenode-homeproxy,homenode-runtime}} "$dir"
+            cp "${{1%/*}}"/{{mosexec,migrate,homenode-homeproxy,homenode-runtime}} "$dir"
+            export MIGRATE=$dir/migrate
             shift
             set -- "$dir/mosexec" "$@"
         fi
@@ -94,6 +95,28 @@ fn shuffled_with_much_memory() {
                   print(memory.count(199))";
     let case = Case::script("python3", script).says("2048");
     as_user_in(Way::Wandering, case, "--clear-groups");
+}
+
+/// A process gets that filter when it comes home after it has asked for its usage.
+#[test]
+fn the_filter_that_counts_cpu_time_is_hidden() {
+    let script = "import ctypes, os, re, subprocess
+GET_SECCOMP, SET_NO_NEW_PRIVS, GET_NO_NEW_PRIVS = 21, 38, 39
+def prctl(option, value=0): return ctypes.CDLL(None).prctl(*map(ctypes.c_long, (option, value, 0, 0, 0)))
+def move(node):
+    if 'MIGRATE' in os.environ: subprocess.run([os.environ['MIGRATE'], str(os.getpid()), node], check=True)
+def tell(): print(prctl(GET_SECCOMP), prctl(GET_NO_NEW_PRIVS), prctl(GET_NO_NEW_PRIVS, 1), flush=True)
+def status(): print(re.findall('(?:NoNewPrivs|Seccomp).*', open('/proc/self/status').read()), flush=True)
+os.times(); move('home'); tell()
+if not os.fork(): tell(); prctl(SET_NO_NEW_PRIVS, 2); tell(); prctl(SET_NO_NEW_PRIVS, 1); tell(); os._exit(0)
+os.wait(); tell()
+move('2'); tell(); status()
+prctl(SET_NO_NEW_PRIVS, 1); tell(); status()
+move('home'); tell()";
+    let case = Case::script("python3", script)
+        .says(" 1 -1\n")
+        .needs_home("it moves there");
+    as_user_in(Way::AmongThree, case, "--clear-groups");
 }
 
 #[test]

@@ -183,7 +183,7 @@ pub fn stopping(calls: &DescriptorCalls) -> Vec<[u8; 8]> {
 /// Bits of `SECCOMP_RET_DATA` that distinguish the stops of [`counting`] from others.
 pub const COUNTING_MARK: u16 = 0x6e6f;
 
-/// A filter by which a traced process stops when it asks for CPU time, marked with
+/// A filter by which a traced process stops when it asks for CPU time or about this filter, marked with
 /// [`COUNTING_MARK`]. It changes nothing else.
 pub fn counting() -> Vec<[u8; 8]> {
     const UPPER_HALF: u32 = 4;
@@ -198,13 +198,16 @@ pub fn counting() -> Vec<[u8; 8]> {
         all.push(op(JUMP_EQUAL, 0, 1, nr as u32));
         all.push(op(RETURN, 0, 0, stop));
     }
-    for clock in [
-        libc::CLOCK_PROCESS_CPUTIME_ID,
-        libc::CLOCK_THREAD_CPUTIME_ID,
+    for (nr, first_argument) in [
+        (libc::SYS_clock_gettime, libc::CLOCK_PROCESS_CPUTIME_ID),
+        (libc::SYS_clock_gettime, libc::CLOCK_THREAD_CPUTIME_ID),
+        (libc::SYS_prctl, libc::PR_GET_SECCOMP),
+        (libc::SYS_prctl, libc::PR_GET_NO_NEW_PRIVS),
+        (libc::SYS_prctl, libc::PR_SET_NO_NEW_PRIVS),
     ] {
-        all.push(op(JUMP_EQUAL, 0, 4, libc::SYS_clock_gettime as u32));
+        all.push(op(JUMP_EQUAL, 0, 4, nr as u32));
         all.push(op(LOAD, 0, 0, FIRST_ARGUMENT));
-        all.push(op(JUMP_EQUAL, 0, 1, clock as u32));
+        all.push(op(JUMP_EQUAL, 0, 1, first_argument as u32));
         all.push(op(RETURN, 0, 0, stop));
         all.push(op(LOAD, 0, 0, 0));
     }

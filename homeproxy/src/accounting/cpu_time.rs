@@ -15,6 +15,8 @@ use sys::thread::lock;
 use sys::{ptrace, vm};
 use syscalls::wire::WireCall;
 
+use crate::accounting::counting_filter::CountingFilter;
+
 /// Offsets in `siginfo_t` of the child's pid, and of its CPU time in ticks.
 const INFO_PID: usize = 16;
 const INFO_TICKS: usize = 32;
@@ -53,8 +55,8 @@ struct Account {
     asks: bool,
     /// The peak of memory that home's kernel has been shown.
     shown_bytes: u64,
-    /// At home it stops where it asks for CPU time.
-    is_counted: bool,
+    /// By this it stops at home where it asks for CPU time.
+    filter: Option<CountingFilter>,
 }
 
 /// CPU time of a process or thread.
@@ -129,7 +131,7 @@ impl Accounts {
         }
         let account = Account {
             parent,
-            is_counted: of.get(&parent).is_some_and(|parent| parent.is_counted),
+            filter: of.get(&parent).and_then(|parent| parent.filter),
             ..Account::default()
         };
         of.insert(child, account);
@@ -202,13 +204,12 @@ impl Accounts {
         account.children
     }
 
-    /// Takes in the image of a process that is restarted from a checkpoint, and the time of its `children`. It stops
-    /// where it asks for CPU time.
+    /// Takes in the image of a process that is restarted from a checkpoint, and the time of its `children`.
     pub(crate) fn restarted(&self, image: &Image, children: Spent) {
         let mut of = lock(&self.of);
         let account = of.entry(image.pid).or_default();
         account.add(image);
-        (account.children, account.is_counted) = (children, true);
+        account.children = children;
     }
 
     /// A body has ended that had used this.
@@ -235,16 +236,17 @@ impl Accounts {
     pub(crate) fn is_to_count(&self, image: &Image) -> bool {
         let of = lock(&self.of);
         let account = of.get(&image.pid);
-        let (asks, is_counted) = account.map_or((false, false), |a| (a.asks, a.is_counted));
+        let (asks, is_counted) = account.map_or((false, false), |a| (a.asks, a.filter.is_some()));
         let before = account.map(Account::as_child).unwrap_or_default();
         let [minor, major, ..] = before.plus(image.spent).counts.events;
         !is_counted
             && (asks || image.asks_cpu_time || minor.saturating_add(major) >= FAULTS_MISSED_MAX)
     }
 
-    /// Process `pid` stops at home where it asks for CPU time, from now on.
-    pub(crate) fn count(&self, pid: i32) {
-        lock(&self.of).entry(pid).or_default().is_counted = true;
+    /// Process `pid` has just got the filter by which it stops at home where it asks for CPU time.
+    pub(crate) fn count(&self, pid: i32, had_no_new_privs: bool) {
+        let filter = CountingFilter::installed(&sys::proc_text::status(pid), had_no_new_privs);
+        lock(&self.of).entry(pid).or_default().filter = Some(filter);
     }
 
     /// Returns the peak of process `pid` and its children, if home's kernel does not know it.
@@ -265,7 +267,25 @@ impl Accounts {
 
     /// Whether the process stops where it asks for CPU time.
     pub(crate) fn counts(&self, pid: i32) -> bool {
-        lock(&self.of).get(&pid).is_some_and(|a| a.is_counted)
+        lock(&self.of).get(&pid).is_some_and(|a| a.filter.is_some())
+    }
+
+    /// Returns the `status` of a thread of process `pid`, from `/proc`, as it would be without that filter.
+    pub(crate) fn hide_filter(&self, pid: i32, status: String) -> String {
+        let filter = lock(&self.of).get(&pid).and_then(|a| a.filter);
+        filter
+            .map(|filter| filter.hide_in(&status))
+            .unwrap_or(status)
+    }
+
+    /// Takes in a prctl(2) that the filter has stopped in thread `tid` of process `pid`. Returns its result, unless the kernel's is right.
+    pub(crate) fn prctl(&self, pid: i32, tid: i32, args: [u64; 5]) -> Option<u64> {
+        let status = sys::proc_text::status(tid);
+        lock(&self.of)
+            .get_mut(&pid)?
+            .filter
+            .as_mut()?
+            .prctl(args, &status)
     }
 
     /// Adds the time used elsewhere to the result of the call at whose end thread `tid` of process

@@ -16,6 +16,8 @@ use sys::proc_text::status_field;
 use super::leads_to;
 use super::origin::Origin;
 use super::shown;
+use crate::accounting::counting_filter::has_no_new_privs;
+use crate::accounting::cpu_time::Accounts;
 
 /// Fields of proc_pid_stat(5).
 #[derive(Debug, Clone, Copy, Default)]
@@ -140,10 +142,16 @@ pub(super) fn check_threads(pid: i32) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// The state that a restart could not restore, in words.
-pub(super) fn of(image: Image, timers: Timers, kin: Kin, stat: &Stat) -> anyhow::Result<Process> {
+pub(super) fn of(
+    image: Image,
+    timers: Timers,
+    kin: Kin,
+    stat: &Stat,
+    accounts: &Accounts,
+) -> anyhow::Result<Process> {
     let pid = kin.pid;
     let text = |name: &str| sys::proc_text::read(format!("/proc/{pid}/{name}"));
-    let status = text("status")?;
+    let status = accounts.hide_filter(pid, text("status")?);
     let root = fs::read_link(format!("/proc/{pid}/root"))?;
     ensure!(
         root.as_os_str() == "/",
@@ -177,7 +185,7 @@ pub(super) fn of(image: Image, timers: Timers, kin: Kin, stat: &Stat) -> anyhow:
         directory: named(pid, "cwd", "working directory")?,
         umask: umask.unwrap_or(0o022),
         personality: u32::from_str_radix(text("personality")?.trim(), 16)?,
-        no_new_privileges: status_field(&status, "NoNewPrivs:") == Some("1"),
+        no_new_privileges: has_no_new_privs(&status),
         limits: limits.collect::<io::Result<_>>()?,
         timers,
         children_spent: stat.children_spent,

@@ -209,7 +209,8 @@ impl Taking<'_> {
         let (mut image, timers) = self.image(pid)?;
         let is_guest = matches!(stopped[&pid], Stopped::Guest(_));
         let elsewhere = self.sources.accounts.saved(&mut image, is_guest);
-        let process = home_state::of(image, timers, self.outer.kin(pid, stat, has_parent), stat)?;
+        let kin = self.outer.kin(pid, stat, has_parent);
+        let process = home_state::of(image, timers, kin, stat, &self.sources.accounts)?;
         Ok(Process {
             descriptors,
             children_spent: process.children_spent.plus(elsewhere),

@@ -38,8 +38,9 @@ struct Standpoint {
 }
 
 impl Standpoint {
-    fn of(thread: &Path) -> Option<Standpoint> {
-        let status = sys::proc_text::read(thread.join("status")).ok()?;
+    /// `shown` leaves out of the thread's status what is Homenode's.
+    fn of(thread: &Path, shown: impl Fn(String) -> String) -> Option<Standpoint> {
+        let status = shown(sys::proc_text::read(thread.join("status")).ok()?);
         Some(Standpoint {
             rights: RIGHTS.map(|name| status_field(&status, name).map(str::to_owned)),
             root: fs::read_link(thread.join("root")).ok()?,
@@ -52,11 +53,13 @@ impl Standpoint {
 /// Returns the view of the process of `thread`.
 pub(super) fn of(job: &Job, thread: &DeputyThread) -> View {
     static OWN: LazyLock<Option<Standpoint>> = LazyLock::new(|| {
-        Standpoint::of(Path::new("/proc/self"))
+        Standpoint::of(Path::new("/proc/self"), |status| status)
             .filter(|_| getuid() == geteuid() && getgid() == getegid())
     });
-    let is_like_ours =
-        |tid: i32| OWN.is_some() && Standpoint::of(Path::new(&format!("/proc/{tid}"))) == *OWN;
+    let shown = |status| job.accounts.hide_filter(thread.deputy.pid, status);
+    let is_like_ours = |tid: i32| {
+        OWN.is_some() && Standpoint::of(Path::new(&format!("/proc/{tid}")), shown) == *OWN
+    };
     let threads = job.deputies.threads_of(&thread.deputy);
     if thread.deputy.delegable != Delegable::All
         || !threads.iter().all(|thread| is_like_ours(thread.tid))

@@ -26,17 +26,30 @@ const MAILBOX_RETRY: Duration = Duration::from_millis(1);
 impl Tracer {
     /// Handles a stop of a thread by a seccomp filter.
     pub(super) fn stopped_by_filter(&mut self, tid: i32) -> Result<()> {
+        let regs = ptrace::registers(tid)?;
+        let mut answer = None;
         if ptrace::event_message(tid)? != u64::from(COUNTING_MARK) {
             // A filter of the program itself, which has no tracer: seccomp(2), ENOSYS.
-            let mut regs = ptrace::registers(tid)?;
-            regs.orig_rax = u64::MAX;
-            regs.rax = -i64::from(libc::ENOSYS) as u64;
-            ptrace::set_registers(tid, &regs)?;
-            return self.resume(tid, Resume::Run);
+            answer = Some(-i64::from(libc::ENOSYS) as u64);
+        } else if let Some(tracee) = self.tracees.get_mut(&tid) {
+            if regs.orig_rax as i64 == libc::SYS_prctl {
+                let args = [regs.rdi, regs.rsi, regs.rdx, regs.r10, regs.r8];
+                answer = self.job.accounts.prctl(tracee.pid, tid, args);
+            } else {
+                // A deputy's call is for its body, which adds the time.
+                tracee.asks_cpu_time = tracee.thread.is_none();
+            }
         }
-        if let Some(tracee) = self.tracees.get_mut(&tid) {
-            // A deputy's call is for its body, which adds the time.
-            tracee.asks_cpu_time = tracee.thread.is_none();
+        if let Some(rax) = answer {
+            let orig_rax = u64::MAX;
+            ptrace::set_registers(
+                tid,
+                &Registers {
+                    orig_rax,
+                    rax,
+                    ..regs
+                },
+            )?;
         }
         self.resume(tid, Resume::Run)
     }

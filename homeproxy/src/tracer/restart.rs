@@ -52,6 +52,10 @@ impl Tracer {
             self.job
                 .accounts
                 .restarted(&process.image, process.children_spent);
+            let is_inherited = nix::sys::prctl::get_no_new_privs() == Ok(true);
+            self.job
+                .accounts
+                .count(pid, process.no_new_privileges || is_inherited);
             self.job.journal.record(
                 pid,
                 Fact::Stays {

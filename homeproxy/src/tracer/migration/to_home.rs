@@ -27,6 +27,7 @@ use sys::thread::RankedGuard;
 use sys::userfault::Userfault;
 use sys::window::Mailbox;
 
+use crate::accounting::counting_filter::has_no_new_privs;
 use crate::accounting::fact::Fact;
 use crate::inbox::{Order, Returned};
 use crate::migration::to_home::postcopy::{self, Arrival, Offer};
@@ -458,8 +459,9 @@ impl Tracer {
         };
         if self.job.accounts.is_to_count(image) && !detach::is_to_trace(image, &self.job.debuggers)
         {
+            let had_no_new_privs = has_no_new_privs(&sys::proc_text::status(pid));
             match deputy.count(&seccomp::counting()) {
-                Ok(()) => self.job.accounts.count(pid),
+                Ok(()) => self.job.accounts.count(pid, had_no_new_privs),
                 Err(error) if error.has_ended() => return Err(error),
                 Err(error) => {
                     tracing::warn!("CPU time of process {pid} elsewhere does not count: {error}")
