@@ -179,7 +179,7 @@ pub fn run(
 
 /// Returns the cores that jobs can use.
 fn cores() -> u32 {
-    std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32)
+    node::resources::cpus::workers()
 }
 
 fn open_lane(

@@ -1,5 +1,9 @@
 //! What the command inherits from mosexec, and mosexec from the command.
 
+use std::time::Duration;
+
+use testbed::cgroup::Cgroup;
+
 use super::{as_natively, output};
 
 #[test]
@@ -81,6 +85,22 @@ fn make_gets_the_cores_of_the_host() {
         $W -j make | cmp - <(echo -j$(nproc) $(nproc)); make -j77 outer W="$W" | cmp - <(echo -j$(nproc) $(nproc))"#,
     );
     assert_eq!(said, "\n-j3 3\n-j5 3\n-j4 3\n");
+}
+
+#[test]
+fn a_part_of_a_core_in_a_quota_gets_a_worker() {
+    for (share, workers) in [(0.9, 1), (1.75, 2)] {
+        let quota = match Cgroup::limited(share, Duration::from_millis(90)) {
+            Ok(quota) => quota,
+            Err(error) => return eprintln!("NOT RUN: no cgroup can be made: {error:#}"),
+        };
+        let limited = quota.script();
+        let said = output(&format!(
+            r#"limited() {{ sh -c '{limited}' sh "$@"; }}; workers=$(($(nproc) < {workers} ? $(nproc) : {workers}))
+            echo $(($(limited $W --linger 0 -j printenv CTEST_PARALLEL_LEVEL) - workers)) $(($(limited mosctl cores) - workers))"#
+        ));
+        assert_eq!(said, "0 0\n", "{share}");
+    }
 }
 
 #[test]

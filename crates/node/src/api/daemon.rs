@@ -254,9 +254,8 @@ pub struct Logins {
 impl Cores {
     /// Returns those of this machine, where no daemon knows of others.
     pub fn alone() -> Cores {
-        let home = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
         Cores {
-            home,
+            home: crate::resources::cpus::workers(),
             ..Cores::default()
         }
     }

@@ -5,6 +5,8 @@ use nix::unistd::Pid;
 use protocol::messages::cpus::CpuNumbers;
 use sys::proc_text::stat::{self, Field};
 
+use crate::resources::cpu_quota::Quota;
+
 /// Where sysfs describes them.
 pub const DIRECTORY: &str = "/sys/devices/system/cpu";
 
@@ -24,6 +26,14 @@ pub fn affinity(tid: i32) -> CpuNumbers {
     (0..CpuSet::count() as u16)
         .filter(|cpu| set.is_set((*cpu).into()) == Ok(true))
         .collect()
+}
+
+/// Returns how many workers use all the CPU time that the caller may have. A quota is rounded up: the standard library rounds it down,
+/// which leaves up to a core idle.
+pub fn workers() -> u32 {
+    let allowed = affinity(0).len() as u32;
+    let quota = Quota::own().map_or(allowed, |quota| quota.cores.ceil() as u32);
+    quota.min(allowed).max(1)
 }
 
 /// Keeps thread `tid` on these CPUs.
