@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Measures the figures of docs/reference/performance.md, and further builds against home alone.
-# Needs root, two cores, an idle machine and about three hours.
+# Needs root, two cores, an idle machine and about six hours.
 #
 #   all.sh [SECTION]...    whole census width server processors real alone two home guest calls options moves
 set -euo pipefail
