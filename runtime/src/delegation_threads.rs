@@ -47,15 +47,11 @@ fn receive(
         let frame = receiver.recv()?;
         updates.append(&mut batch::decode(frame.payload)?);
         if frame.request != 0 {
-            let chores = supervisor
-                .files
-                .delegations
-                .apply(frame.request, std::mem::take(&mut updates));
-            if !chores.wanted.is_empty() {
-                let _ = prefetches.try_send(chores.wanted);
-            }
-            for pieces in chores.arrived {
-                supervisor.files.contents.keep(pieces);
+            let (files, batch) = (&supervisor.files, std::mem::take(&mut updates));
+            let keep = |file| files.contents.keep(file);
+            let wanted = files.delegations.apply(frame.request, batch, keep);
+            if !wanted.is_empty() {
+                let _ = prefetches.try_send(wanted);
             }
         }
     }

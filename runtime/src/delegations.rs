@@ -10,7 +10,7 @@ use protocol::messages::batch;
 use protocol::{Kind, Sender};
 use sys::thread::{Ranked, lock};
 use vfs::Client;
-use vfs::client::{Backlog, Chores, Options};
+use vfs::client::{Backlog, Chores, Options, Piece, Source};
 use vfs::messages::{Update, Want};
 
 use crate::lock_order::LOG;
@@ -156,14 +156,22 @@ impl Delegations {
         self.with(|_| self.armed.store(Backlog::None as u8, SeqCst));
     }
 
-    /// Applies batch `number` of updates.
-    pub(crate) fn apply(&self, number: u64, updates: Vec<Update>) -> Chores {
-        let chores = self.with(|client| {
+    /// Applies batch `number` of updates, and returns the files to prefetch. `keep` gets each file that has arrived before a guest can
+    /// read the file, because the guest could then end the job first.
+    pub(crate) fn apply(
+        &self,
+        number: u64,
+        updates: Vec<Update>,
+        keep: impl FnMut(Vec<Piece>),
+    ) -> Vec<Source> {
+        let wanted = self.with(|client| {
             self.applied.store(number, SeqCst);
-            client.apply(number, updates)
+            let Chores { wanted, arrived } = client.apply(number, updates);
+            arrived.into_iter().for_each(keep);
+            wanted
         });
         self.updated.notify_all();
-        chores
+        wanted
     }
 
     /// Number of the last batch of updates.

@@ -83,6 +83,16 @@ fn a_second_job_is_sent_only_what_has_changed() {
 }
 
 #[test]
+fn the_last_file_that_a_job_reads_is_kept() {
+    let mut cluster = cluster("");
+    let host = cluster.node_mut(2);
+    host.kill();
+    host.launch(&[], &[("HOMENODE_FAULT", "slow-cache")]);
+    cluster.await_up(2);
+    fill(&cluster);
+}
+
+#[test]
 fn a_long_file_that_was_read_is_not_sent_again() {
     const BYTES: usize = 20 << 20;
     let cluster = cluster("");

@@ -107,6 +107,9 @@ pub const POINTS: &[&str] = &[
     // A barrier looks at a deputy that is about to catch up: by pauses, the deputy begins in the middle of that look.
     "slow-replay",
     //
+    // A host queues a file for its cache: it pauses first, for longer than a guest needs to read the file and end.
+    "slow-cache",
+    //
     // A request of the tracer at a fork, at home or at a host: the process ends, with a message.
     "trace-home",
     "trace",

@@ -56,6 +56,7 @@ impl CacheWriter {
     }
 
     pub(crate) fn add(self: &Arc<Self>, pieces: Vec<Piece>) {
+        protocol::fault_injection::pause_point("slow-cache", 200);
         let file = Arrived(pieces);
         let mut queue = lock(&self.queue);
         if queue.bytes + file.bytes() > WAITING_BYTES_MAX {
