@@ -139,7 +139,7 @@ fn for_distance(figures: &Figures, ms: u32) -> Option<String> {
         (
             cost_us(&[LOOKUPS, CHANGES]),
             format!("each lookup of {files} that the host has not cached"),
-            "run it again, unless the job itself makes those files",
+            "a second run finds unchanged files cached, but not those that the job makes",
         ),
         (
             data_us.saturating_sub(streams_us),
