@@ -4,6 +4,8 @@
 //! ```text
 //! Thread::link                  by a worker, during a call
 //!   Delegations::log            while the log is sent
+//!     Delegations::client       while the log is taken, or updates are applied
+//!       CacheWriter::queue      while a file that has arrived is queued
 //!   SharedObjects::state        while home is sent what was written
 //! ```
 

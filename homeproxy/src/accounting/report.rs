@@ -171,7 +171,7 @@ fn waste_in_words(waste: &Waste) -> String {
             Why::Helper => "processes made too many calls for a host",
             Why::TooFar => "the network would cost more than a core saves",
             Why::Short => "processes might end before a move has paid",
-            Why::JustCame | Why::BacksOff => "processes had just started or moved, and stayed",
+            Why::JustCame | Why::BacksOff => "processes had just arrived, or tried to move",
             Why::HasSlot => "the core was kept for the job's next program",
             Why::NoMemory => "memory was short",
             Why::NoGain | Why::HomeIdle => "no move would gain time",
@@ -369,7 +369,7 @@ mod tests {
             ],
         };
         let expected =
-            "processes had just started or moved, and stayed (4.0 s), processes moved (3.0 s)";
+            "processes had just arrived, or tried to move (4.0 s), processes moved (3.0 s)";
         assert!(waste_in_words(&waste).ends_with(expected));
     }
 }
