@@ -15,6 +15,7 @@
 //! | `lacks.rs` | what a node can lack, with the remedy |
 //! | `compilers.rs` | which file a compiler works on |
 //! | `listen.rs` | listening to other nodes |
+//! | `privacy.rs` | which files a host gets only on demand, and never keeps |
 //! | `probes.rs` | what the daemons know of a silent host |
 //! | `release.rs` | what to upgrade where releases of Homenode differ |
 //! | `supervisor_process.rs` | starting a runtime |
@@ -33,6 +34,7 @@ pub mod host_timeout;
 pub mod lacks;
 pub mod linger;
 pub mod listen;
+pub mod privacy;
 pub mod probes;
 pub mod progress;
 pub mod release;

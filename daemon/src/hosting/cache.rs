@@ -36,6 +36,7 @@ pub(crate) fn storage(daemon: &Daemon, home: &Member, user: Option<u32>) -> Stor
         directory: name.map(|name| root(daemon).join(name)),
         bytes_max: bytes_max(daemon),
         only_public: true,
+        unsent: None,
     }
 }
 

@@ -158,6 +158,9 @@ pub struct Storage {
     pub bytes_max: u64,
     /// Whether only files that everybody may read stand for those at home.
     pub only_public: bool,
+    /// Directory for the changes of whole jobs that did not reach home. `None`: the one in its user's state directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unsent: Option<std::path::PathBuf>,
 }
 
 /// Lanes by the port of home's node daemon, which hands them to the home proxy.
