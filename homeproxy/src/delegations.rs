@@ -21,6 +21,7 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use image::process_state::mapped_files::Digests;
+use node::privacy::Privacy;
 use sys::thread::{SMALL_STACK_BYTES, lock};
 use vfs::Server;
 use vfs::messages::Update;
@@ -87,11 +88,12 @@ struct Neighbours {
 impl Delegations {
     pub(crate) fn new(
         digests: &Arc<Digests>,
+        privacy: &Arc<Privacy>,
         reservations: Option<&std::path::Path>,
         inherited: Inherited,
     ) -> Delegations {
         let (notifier, neighbours) = (Arc::new(Notifier::default()), Arc::default());
-        let files = Files::new(&notifier, digests, &neighbours);
+        let files = Files::new(&notifier, digests, &neighbours, privacy);
         let state = State {
             server: Server::new(files),
             hosts: HashMap::new(),

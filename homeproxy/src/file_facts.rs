@@ -3,5 +3,6 @@
 pub(crate) mod file_systems;
 pub(crate) mod mapping_source;
 pub(crate) mod memfds;
+pub(crate) mod privacy;
 pub(crate) mod watchers;
 pub(crate) mod writers;

@@ -10,6 +10,7 @@ use std::time::Instant;
 use image::postcopy::working_set::LATER_BYTES_MIN;
 use image::process_state::mapped_files::Digests;
 use node::api::job_setup::Setup;
+use node::privacy::Privacy;
 use reasons::Reason;
 use sys::ready::Bell;
 
@@ -25,6 +26,7 @@ use crate::debuggers;
 use crate::delegations::Delegations;
 use crate::delegations::Inherited;
 use crate::delegations::history::History;
+use crate::file_facts::privacy;
 use crate::files::distribution::Distribution;
 use crate::files::lease_breaks::LeaseBreaks;
 use crate::files::mapped_files::Mapped;
@@ -106,6 +108,8 @@ pub(crate) struct Job {
     pub(crate) lease_breaks: Arc<LeaseBreaks>,
     /// Mapped files that are copied to a host before their process.
     pub(crate) files_ahead: FilesAhead,
+    /// Which files are private.
+    pub(crate) privacy: Arc<Privacy>,
     pub(crate) distribution: Distribution,
 
     /// Numbers for migrations and snapshots.
@@ -143,8 +147,10 @@ impl Job {
             None => node::cache::of_user(),
         };
         let digests = Arc::new(Digests::kept_in(cache.as_deref()));
+        let privacy = Arc::new(privacy::of_job(setup.target));
         let delegations = Arc::new(Delegations::new(
             &digests,
+            &privacy,
             cache.as_deref(),
             Inherited::of(setup.target),
         ));
@@ -221,6 +227,7 @@ impl Job {
             accounts,
             signal_watch,
             digests,
+            privacy,
             mapped,
             delegations,
             lease_breaks,

@@ -161,7 +161,10 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
             };
             let (number, request) = (number.get(), frame.request);
             let lane = (sender, receiver);
-            if let Err(error) = job.files_ahead.serve(asker, number, request, lane) {
+            if let Err(error) = job
+                .files_ahead
+                .serve(asker, &job.privacy, number, request, lane)
+            {
                 tracing::warn!("connection closed: {error}");
             }
             return;

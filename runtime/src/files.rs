@@ -83,6 +83,7 @@ impl Files {
     }
 
     /// Returns a local file with the content of `wanted`: one that exists on this node, else one that is fetched from home.
+    /// If that `is_private`, it stays in memory.
     ///
     /// # Errors
     /// [`LaneError::Io`] where this node cannot have the file; otherwise the lane has failed.
@@ -90,9 +91,10 @@ impl Files {
         &self,
         link: &mut CallLane,
         wanted: &FileIdentity,
+        is_private: bool,
     ) -> Result<Arc<File>, LaneError> {
         if !wanted.is_large() {
-            return self.contents.find_or_fetch(wanted, link);
+            return self.contents.find_or_fetch(wanted, is_private, link);
         }
         if let Some(file) = self.contents.find(wanted) {
             return Ok(file);

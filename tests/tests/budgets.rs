@@ -16,7 +16,7 @@ struct Cost {
     bytes_from_home: u64,
 }
 
-/// Runs `script` at home. Hosts may not use the files that it makes, because those are private.
+/// Runs `script` at home. Hosts may not use the files that it makes, because others cannot read those.
 fn in_work(cluster: &Cluster, script: &str) -> String {
     let top = cluster.directory().display();
     let before = format!(

@@ -57,6 +57,7 @@ mod parallelism;
 mod peers;
 mod placement;
 mod planned_ends;
+mod private_files;
 mod processors;
 mod programs;
 mod races;

@@ -99,6 +99,8 @@ pub struct Source {
     pub size: u64,
     /// Its digest.
     pub digest: Digest,
+    /// Whether it is [private](crate::messages::Inode::is_private).
+    pub is_private: bool,
 }
 
 /// What a batch of updates asks of the host's own storage.

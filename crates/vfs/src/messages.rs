@@ -73,6 +73,8 @@ pub struct Inode {
     pub is_executable: bool,
     /// Home has it open for reading, or has a copy, so guests may open it.
     pub is_open: bool,
+    /// It is a regular file whose content and digest a host gets only after an open, and keeps only in memory.
+    pub is_private: bool,
     /// Its attributes, if they are delegated.
     pub attrs: Option<Attrs>,
 }

@@ -13,7 +13,7 @@ use foldhash::HashMap;
 use crate::attrs::Attrs;
 use crate::listing::Listing;
 use crate::messages::{
-    Content, Delegation, DelegationId, Inode, Kind, Need, PREVIEW_MAX, Preview, Update,
+    Content, Delegation, DelegationId, Inode, Kind, Need, PREVIEW_MAX, Preview, Update, Want,
 };
 use crate::path::{self, Component, Unresolved};
 
@@ -46,8 +46,8 @@ pub trait FileSystem {
     fn list(&mut self, id: DelegationId, bytes_max: usize) -> Option<Listing>;
     /// Identifies the content of a regular file. Also returns whether hosts [may open](Inode::is_open) it now.
     fn content(&mut self, id: DelegationId) -> (Content, bool);
-    /// Whether anybody may read a file: only those are sent without being asked for.
-    fn is_public(&self, id: DelegationId) -> bool;
+    /// Whether the content of a file can be sent to a host that has no open of it forwarded.
+    fn is_readable(&self, id: DelegationId) -> bool;
     /// Ends the watch.
     fn unwatch(&mut self, id: DelegationId);
     /// Closes the file, which no host uses any more.
@@ -165,6 +165,32 @@ impl<F: FileSystem> Server<F> {
 
     /// Grants `host` what resolves an absolute path. Returns the file that the path leads to.
     pub fn grant(&mut self, host: HostId, text: &[u8], need: Need) -> Option<DelegationId> {
+        let id = self.grant_way(host, text, need)?;
+        self.complete(id, need);
+        self.send(host, id);
+        Some(id)
+    }
+
+    /// The same for a path that no guest of `host` has asked for. Returns the file if its content may be prefetched. Of a
+    /// private one the host gets only the attributes.
+    fn grant_ahead(&mut self, host: HostId, want: &Want) -> Option<DelegationId> {
+        let id = self.grant_way(host, &want.path, want.need)?;
+        let need = match self.is_private(id) {
+            true => Need::Attrs,
+            false => want.need,
+        };
+        self.complete(id, need);
+        self.send(host, id);
+        let is_file = matches!(self.inode(id)?.kind, Kind::File { .. });
+        (is_file && need == Need::Open).then_some(id)
+    }
+
+    fn is_private(&self, id: DelegationId) -> bool {
+        self.inode(id).is_some_and(|inode| inode.is_private)
+    }
+
+    /// Grants the components of a path, but does not [complete](Self::complete) the last one, which is returned.
+    fn grant_way(&mut self, host: HostId, text: &[u8], need: Need) -> Option<DelegationId> {
         // A host that holds a directory holds those above it, too.
         let is_held = |directory: &[u8]| {
             self.by_path.get(directory).is_some_and(|id| {
@@ -190,12 +216,7 @@ impl<F: FileSystem> Server<F> {
             Some(component)
         });
         match resolved {
-            Ok(at) => {
-                let id = *self.by_path.get(&at)?;
-                self.complete(id, need);
-                self.send(host, id);
-                return Some(id);
-            }
+            Ok(at) => return self.by_path.get(&at).copied(),
             // Its neighbours are probably looked for, too.
             Err(Unresolved::Errno(libc::ENOENT)) => {
                 let directory = *self.by_path.get(path::split(&last)?.0)?;

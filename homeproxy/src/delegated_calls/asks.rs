@@ -224,18 +224,17 @@ fn for_reading(
     offset: u64,
 ) -> Option<DelegationId> {
     let host = &deputy.host;
-    let path = path_of(theirs);
-    let path = path
-        .filter(|path| path.is_absolute() && job.setup.path_cache && host.may_resolve.load(SeqCst));
+    let path = path_of(theirs).filter(|path| path.is_absolute());
+    let resolves = job.setup.path_cache && host.may_resolve.load(SeqCst);
     let (id, ours, is_hashed, writer) = job.delegations.grant(host, |server| {
-        let named = path
+        let named = (path.as_ref().filter(|_| resolves))
             .and_then(|path| server.grant(host.number, path.as_os_str().as_bytes(), Need::Open));
         let named = named
             .filter(|id| server.files.is_same(*id, attrs) && server.files.readable(*id).is_some());
         let id = named.or_else(|| {
             (attrs.kind() == libc::S_IFREG).then_some(())?;
             server.grant_open(host.number, |files, id| {
-                files.examine_read(id, theirs, attrs)
+                files.examine_read(id, theirs, attrs, path.as_deref())
             })
         })?;
         let is_hashed = matches!(

@@ -4,7 +4,7 @@
 mod network;
 
 use std::collections::HashMap;
-use std::ffi::{CStr, CString, OsStr};
+use std::ffi::{CStr, CString, OsStr, OsString};
 use std::fs::{self, File};
 use std::io::Seek;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -19,6 +19,7 @@ use image::process_state::mapped_files::{self, Digests};
 use nix::errno::Errno;
 use nix::sys::inotify::{AddWatchFlags as Events, WatchDescriptor};
 use nix::unistd::{AccessFlags, Whence, access, geteuid, lseek};
+use node::privacy::Privacy;
 use sys::limits;
 use vfs::attrs::{Attrs, MASK};
 use vfs::listing::{Listing, may_be_hidden};
@@ -97,6 +98,9 @@ pub(crate) struct Files {
     notifier: Arc<Notifier>,
     digests: Arc<Digests>,
     neighbours: Arc<OnceLock<Neighbours>>,
+    privacy: Arc<Privacy>,
+    /// The modes of the watched directories. A change of one recalls all below it.
+    directory_modes: HashMap<OsString, u32>,
     pub(crate) mounts: Mounts,
     /// Directories below which no path is delegated.
     pub(super) excluded: Vec<PathBuf>,
@@ -200,11 +204,13 @@ impl Files {
         notifier: &Arc<Notifier>,
         digests: &Arc<Digests>,
         neighbours: &Arc<OnceLock<Neighbours>>,
+        privacy: &Arc<Privacy>,
     ) -> Files {
         Files {
             notifier: Arc::clone(notifier),
             digests: Arc::clone(digests),
             neighbours: Arc::clone(neighbours),
+            privacy: Arc::clone(privacy),
             ..Files::default()
         }
     }
@@ -260,6 +266,20 @@ impl Files {
         })
     }
 
+    /// Whether the regular file of delegation `id`, which has this canonical `path`, is private. That takes no system call if
+    /// it is delegated by its path, since the directories above it are watched then.
+    fn is_private(&self, id: DelegationId, path: &Path) -> bool {
+        let mode_of = |directory: &Path| {
+            let now = || link_attrs(&c_path(directory.as_os_str().as_bytes())?).ok();
+            let known = self.directory_modes.get(directory.as_os_str()).copied();
+            known.or_else(|| Some(now()?.mode())).unwrap_or(0)
+        };
+        let own = self.watched.get(&id).map_or(0, |of| of.attrs.mode());
+        let above = path.ancestors().skip(1).map(mode_of);
+        self.privacy
+            .is_private(path, std::iter::once(own).chain(above))
+    }
+
     /// Watches a file, and then has `check` finish its examination.
     fn add(
         &mut self,
@@ -280,6 +300,9 @@ impl Files {
             attrs.mode() & 0o111 != 0 && access(path.as_c_str(), AccessFlags::X_OK).is_ok();
         let is_open = file.is_some();
         self.open.extend(file.map(|file| (id, file.into())));
+        if attrs.kind() == libc::S_IFDIR {
+            self.directory_modes.insert(os(&path).into(), attrs.mode());
+        }
         let watched = Watched {
             path,
             watch,
@@ -291,6 +314,8 @@ impl Files {
             kind,
             is_executable,
             is_open,
+            // Until its path shows otherwise.
+            is_private: attrs.kind() == libc::S_IFREG,
             attrs: None,
         })
     }
@@ -353,14 +378,16 @@ impl Files {
         Some(inode)
     }
 
-    /// Examines a regular file that a guest has open for reading, as `theirs`.
+    /// Examines a regular file that a guest has open for reading, as `theirs`. `path`: its name, if it has one.
     pub(crate) fn examine_read(
         &mut self,
         id: DelegationId,
         theirs: &File,
         attrs: &Attrs,
+        path: Option<&Path>,
     ) -> Option<Inode> {
         let mut inode = self.add_regular(id, link_to(theirs)?, attrs, |_, _| true)?;
+        inode.is_private = path.is_none_or(|path| self.is_private(id, path));
         if attrs.size() > DATA_MAX {
             inode.kind = regular(self.watched.get(&id)?.attrs, self.content(id).0);
         }
@@ -405,6 +432,7 @@ impl Files {
             kind: Kind::Idle { is_epoll },
             is_executable: false,
             is_open: false,
+            is_private: false,
             attrs: None,
         })
     }
@@ -500,7 +528,7 @@ impl FileSystem for Files {
             on_network = Some(NetworkPath::new(path.clone(), attrs, mount.is_fuse));
         }
         let own = Events::IN_DONT_FOLLOW;
-        let inode = match before.kind() {
+        let mut inode = match before.kind() {
             _ if is_absent => None,
             libc::S_IFDIR => {
                 let file = (is_busy && !mount.is_automounter)
@@ -540,6 +568,9 @@ impl FileSystem for Files {
             }
             _ => return None,
         };
+        if let Some(file) = inode.as_mut().filter(|inode| inode.is_private) {
+            file.is_private = self.is_private(id, OsStr::from_bytes(canonical).as_ref());
+        }
         self.count += 1;
         self.network.extend(on_network.map(|known| (id, known)));
         Some(Delegation {
@@ -624,9 +655,8 @@ impl FileSystem for Files {
         (content, has_copy || self.open.contains_key(&id))
     }
 
-    fn is_public(&self, id: DelegationId) -> bool {
-        let mode = self.watched.get(&id).map_or(0, |of| of.attrs.mode());
-        (self.open.contains_key(&id) || self.network.contains_key(&id)) && mode & 0o004 != 0
+    fn is_readable(&self, id: DelegationId) -> bool {
+        self.open.contains_key(&id) || self.network.contains_key(&id)
     }
 
     fn unwatch(&mut self, id: DelegationId) {
@@ -635,6 +665,7 @@ impl FileSystem for Files {
             .remove(&id)
             .inspect(|set| self.notifier.unwatch_idle(set));
         if let Some(watched) = self.watched.remove(&id) {
+            self.directory_modes.remove(os(&watched.path));
             self.release_watch(watched.watch, id);
         }
     }

@@ -29,6 +29,7 @@ use std::time::{Duration, Instant};
 use image::Image;
 use image::process_state::mapped_files::{self, Digests, FileIdentity, Mappable};
 use nix::fcntl::{FcntlArg, fcntl};
+use node::privacy::Privacy;
 use reasons::{HomeCall, Reason};
 use sys::lease;
 use sys::limits;
@@ -161,6 +162,7 @@ impl Mapped {
         by: &Mapper<'_>,
         file: &File,
         wish: Wish,
+        privacy: &Privacy,
     ) -> Result<Mappable, i32> {
         let shared = wish.shared;
         let errno = |error: io::Error| error.raw_os_error().unwrap_or(libc::ENODEV);
@@ -205,7 +207,10 @@ impl Mapped {
             return home("a file that cannot be opened again");
         };
         match self.hold(by.pid, Arc::new(own), wish.anyway, by.watcher) {
-            Ok(identity) => Ok(Mappable::Copied(identity)),
+            Ok(identity) => Ok(Mappable::Copied {
+                is_private: privacy.is_private_now(identity.path.as_ref()),
+                identity,
+            }),
             Err(WRITTEN) if shared => Ok(self.share(by, Wanted::File(file), is_read_only)),
             Err(why) => home(&format!("a file: {why}")),
         }

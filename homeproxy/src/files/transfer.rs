@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use image::process_state::mapped_files::FileIdentity;
+use node::privacy::Privacy;
 use paging::PagesError;
 use protocol::messages::control::ToHost;
 use protocol::messages::file_parts::PART_BYTES_MAX;
@@ -76,6 +77,7 @@ impl FilesAhead {
     pub(crate) fn serve(
         &self,
         (distribution, host): (&Distribution, &Arc<Host>),
+        privacy: &Privacy,
         number: u64,
         request: u64,
         (mut sender, mut receiver): (Sender, Receiver),
@@ -90,7 +92,8 @@ impl FilesAhead {
             return Err(PagesError::Malformed("files that nobody has sent ahead"));
         };
         for (identity, _) in &files {
-            protocol::messages::control::encode(identity, sender.begin())?;
+            let is_private = privacy.is_private_now(identity.path.as_ref());
+            protocol::messages::control::encode(&(identity, is_private), sender.begin())?;
             sender.send(Kind::FileDescribed, request)?;
         }
         // An empty frame ends the list.

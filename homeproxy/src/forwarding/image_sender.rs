@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use image::postcopy::page_batch::CONTENT_BYTES_MAX;
 use image::postcopy::source::Source;
 use image::postcopy::working_set::split_later;
+use image::process_state::mapped_files::FileIdentity;
 use image::{Image, page_runs};
 use paging::PagesError;
 use protocol::messages::calls::{ImageHeader, ImageRequest};
@@ -54,7 +55,9 @@ pub(crate) fn send_image(
     let page_bytes = image.page_bytes();
     ships(encoded.len() as u64 + page_bytes);
     high_descriptors::find(deputy);
+    let is_private = |file: &FileIdentity| job.privacy.is_private_now(file.path.as_ref());
     let header = ImageHeader {
+        are_files_private: image.files.iter().map(is_private).collect(),
         image_bytes: encoded.len() as u64,
         last_signal: deputy.signals.load(Ordering::SeqCst),
         program,

@@ -51,7 +51,7 @@ pub(super) fn describe(
     if wish.shared {
         spawned_pools::await_parent(job, &thread.deputy, &file);
     }
-    job.mapped.describe(&by, &file, wish)
+    job.mapped.describe(&by, &file, wish, &job.privacy)
 }
 
 /// Has the deputy attach System V segment `id` and detach it again: so it is clear whether the guest may,

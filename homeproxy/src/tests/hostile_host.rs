@@ -320,7 +320,7 @@ fn files_go_ahead_once_and_to_their_host_only() {
     );
     let mut lane = open(&host, 5);
     let described = lane.recv().expect("a file");
-    let described: FileIdentity =
+    let (described, _is_private): (FileIdentity, bool) =
         protocol::messages::control::decode(described.payload).expect("a file");
     assert_eq!(described, identity);
     assert!(lane.recv().expect("an end").payload.is_empty());
@@ -457,7 +457,7 @@ fn no_more_files_than_are_allowed_are_remembered() {
     let mut is_kept = |index: usize| {
         request += 1;
         match describe(&mut lane, request, files[index].as_raw_fd()) {
-            Ok(Mappable::Copied(_)) => true,
+            Ok(Mappable::Copied { .. }) => true,
             Ok(Mappable::AtHome(why)) => {
                 assert!(why.to_string().contains("too many"), "{why}");
                 false

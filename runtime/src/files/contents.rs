@@ -71,16 +71,19 @@ impl Contents {
     }
 
     /// The same, which is fetched if there is none. Meanwhile the other guests of this job, and the other jobs of this user, wait for that copy.
+    /// A file that `is_private` gets no entry in the cache, nor a claim, whose name would show its digest.
     pub(crate) fn find_or_fetch(
         &self,
         wanted: &FileIdentity,
+        is_private: bool,
         home: &mut CallLane,
     ) -> Result<Arc<File>, LaneError> {
         self.in_turn(wanted, || {
             if let Some(file) = self.search(wanted) {
                 return Ok(file);
             }
-            let store = self.cache.as_ref().map(|cache| &cache.store);
+            let cache = self.cache.as_ref().filter(|_| !is_private);
+            let store = cache.map(|cache| &cache.store);
             let claim = store.and_then(|store| store.claim(&wanted.digest));
             if let Some(file) = self.cached(wanted) {
                 return Ok(file);

@@ -109,7 +109,10 @@ fn map_file(worker: &mut Worker, call: Syscall) -> Result<Verdict, Verdict> {
     let is_timed = matches!(described, Ok(Mappable::Shared { object, is_read_only: false })
         if worker.supervisor.shared_memory.objects.is_timed(object));
     let file = match described {
-        Ok(Mappable::Copied(identity)) => copy(worker, thread, &identity)
+        Ok(Mappable::Copied {
+            identity,
+            is_private,
+        }) => copy(worker, thread, &identity, is_private)
             .map(|file| executed_instead(worker, &identity, &file, wanted).unwrap_or(file))
             .inspect(|_| thread.mapping.note_copy(&identity, flags as i32)),
         Ok(Mappable::Shared {
@@ -197,14 +200,17 @@ fn describe(
             || adopt(worker, thread, fd, &identity).is_some())
         && delegations.with(|client| client.map(table, fd, source))
     {
-        return Ok(Ok(Mappable::Copied(identity)));
+        return Ok(Ok(Mappable::Copied {
+            identity,
+            is_private: source.is_private,
+        }));
     }
     if wanted.contains(MapFlags::SHARED) && delegated.is_none() {
         // The file may have a writer, whose writes in the log would not show in the mapping.
         delegations.with(vfs::Client::revoke_credit);
     }
     let described = ask(worker, thread, fd, wanted)?;
-    if let (Some((id, known)), Ok(Mappable::Copied(identity))) = (delegated, &described)
+    if let (Some((id, known)), Ok(Mappable::Copied { identity, .. })) = (delegated, &described)
         && !identity.is_large()
     {
         let may_execute = executes || known.is_some_and(|known| known.digest.may_execute);
@@ -251,13 +257,18 @@ pub(super) fn ask(
 }
 
 /// Returns a local file with the same content.
-fn copy(worker: &Worker, thread: &Thread, wanted: &FileIdentity) -> Result<Arc<File>, Verdict> {
+fn copy(
+    worker: &Worker,
+    thread: &Thread,
+    wanted: &FileIdentity,
+    is_private: bool,
+) -> Result<Arc<File>, Verdict> {
     let mut link = lock(&thread.link);
     let link = link.as_mut().ok_or(Verdict::Gone)?;
     worker
         .supervisor
         .files
-        .copy_of(link, wanted)
+        .copy_of(link, wanted, is_private)
         .map_err(|error| match error {
             LaneError::Io { source, .. } if wanted.is_large() => worker.migrate_home(
                 thread,

@@ -60,7 +60,7 @@ fn try_attach(worker: &mut Worker, call: Syscall) -> Result<Verdict, Verdict> {
     let segment = match described {
         Ok(Mappable::Shared { object, .. }) => object_file(worker, thread, object, is_read_only)?,
         Ok(Mappable::AtHome(what)) => return Ok(worker.migrate_home(thread, what)),
-        Ok(Mappable::Copied(_)) => {
+        Ok(Mappable::Copied { .. }) => {
             return Ok(worker.migrate_home(thread, HomeCall::named(row.name)));
         }
         Err(errno) => return Ok(Verdict::error(errno)),

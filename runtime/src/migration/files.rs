@@ -21,8 +21,8 @@ pub(crate) fn start(supervisor: &Arc<Supervisor>, number: u64) {
 fn take(supervisor: &Supervisor, number: u64) -> Result<(), LaneError> {
     // The end of the lane tells home that all files are here.
     let mut link = supervisor.lanes.open()?;
-    for wanted in link.files_ahead(number)? {
-        supervisor.files.copy_of(&mut link, &wanted)?;
+    for (wanted, is_private) in link.files_ahead(number)? {
+        supervisor.files.copy_of(&mut link, &wanted, is_private)?;
     }
     Ok(())
 }

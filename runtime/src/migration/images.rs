@@ -16,8 +16,13 @@ pub(crate) fn receive(supervisor: &Supervisor, mut link: CallLane) -> Result<Arr
             .complete(number, &mut image, &mut pages)?;
     }
     let granted = link.take_granted().unwrap_or_default();
-    let copy = |wanted| supervisor.files.copy_of(&mut link, wanted);
-    let mut files = image.files.iter().map(copy).collect::<Result<_, _>>()?;
+    if header.are_files_private.len() != image.files.len() {
+        return Err(LaneError::Refused("the header of another image"));
+    }
+    let copy = |(wanted, &is_private)| supervisor.files.copy_of(&mut link, wanted, is_private);
+    let mut files = (image.files.iter().zip(&header.are_files_private))
+        .map(copy)
+        .collect::<Result<_, _>>()?;
     supervisor
         .processor
         .replace_code(&supervisor.files.contents, &mut image, &mut files);

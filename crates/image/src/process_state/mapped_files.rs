@@ -90,7 +90,12 @@ pub fn inode_of_large(digest: &[u8; 32]) -> (u64, u64) {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mappable {
     /// The host maps a file with the same content.
-    Copied(FileIdentity),
+    Copied {
+        /// The file at home.
+        identity: FileIdentity,
+        /// The host keeps its copy only in memory.
+        is_private: bool,
+    },
     /// The host maps its copy of a shared object.
     Shared {
         /// Number of the object.

@@ -128,6 +128,8 @@ pub struct ImageHeader {
     pub runs_apart: bool,
     /// The process sees the CPUs of this host.
     pub is_wide: bool,
+    /// For each file of the image, whether it is private: the host keeps its copy only in memory.
+    pub are_files_private: Vec<bool>,
 }
 
 /// The first [`Kind::Return`](crate::Kind::Return). The encoded image follows, and then the contents of its pages.

@@ -153,10 +153,11 @@ impl Dentries {
     }
 
     pub(super) fn source(&self, id: DelegationId) -> Option<Source> {
+        let inode = self.inode(id)?;
         let Kind::File {
             size,
             content: Content::Hashed(digest),
-        } = self.inode(id)?.kind
+        } = inode.kind
         else {
             return None;
         };
@@ -165,12 +166,14 @@ impl Dentries {
             path: self.get(id)?.path.clone().unwrap_or_default(),
             size,
             digest,
+            is_private: inode.is_private,
         })
     }
 
     /// Returns the length of a file that is worth keeping. Home hashes one above [`DATA_MAX`] when it is read again.
     pub(super) fn kept_bytes(&self, id: DelegationId) -> Option<u64> {
-        let Kind::File { size, content } = self.inode(id)?.kind else {
+        let inode = self.inode(id).filter(|inode| !inode.is_private)?;
+        let Kind::File { size, content } = inode.kind else {
             return None;
         };
         let gets_digest = matches!(content, Content::Hashed(_)) || size > DATA_MAX;
@@ -215,6 +218,7 @@ mod tests {
             kind: Kind::Directory(Some(listing.into())),
             is_executable: true,
             is_open: false,
+            is_private: false,
             attrs: None,
         };
         let directory = Delegation {

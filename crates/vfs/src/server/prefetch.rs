@@ -258,9 +258,10 @@ impl<F: FileSystem> Server<F> {
             }
             Some(Kind::File { size, content })
                 if size <= *bytes
+                    && !self.is_private(id)
                     && (content == Content::Unexamined
                         || !self.is_held_by(host, id) && self.trail.take_allowance(at))
-                    && self.files.is_public(id)
+                    && self.files.is_readable(id)
                     && (self.prefetcher.endings.get_mut(ending(at)))
                         .is_some_and(Allowance::take) =>
             {
@@ -278,10 +279,7 @@ impl<F: FileSystem> Server<F> {
 
     /// Grants what a program has used the last time. Returns `false` if nothing more can be granted.
     pub fn replay(&mut self, host: HostId, want: &Want) -> bool {
-        if let Some(id) = self.grant(host, &want.path, want.need)
-            && want.need == Need::Open
-            && let Some(Kind::File { .. }) = self.inode(id).map(|inode| &inode.kind)
-        {
+        if let Some(id) = self.grant_ahead(host, want) {
             self.push(host, Update::Prefetch(id));
         }
         self.files.load() < FULL_FOR_HISTORY

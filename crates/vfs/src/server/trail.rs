@@ -5,7 +5,7 @@ use foldhash::HashMap;
 
 use super::prefetch::{BYTES_MAX, FULL_FOR_GUESSES, ending};
 use super::{FileSystem, HostId, Server};
-use crate::messages::{DATA_MAX, Kind, Need, Update, Want};
+use crate::messages::{DATA_MAX, Kind, Update, Want};
 use crate::path::PATH_MAX;
 
 /// Most bytes that the trail takes, and what a step counts for besides its path.
@@ -86,13 +86,12 @@ impl<F: FileSystem> Server<F> {
                 continue;
             };
             has_offered = true;
-            if let Some(id) = self.grant(host, &want.path, want.need)
+            if let Some(id) = self.grant_ahead(host, &want)
                 && let Some(&Kind::File {
                     size: size @ ..=DATA_MAX,
                     ..
                 }) = self.inode(id).map(|inode| &inode.kind)
-                && want.need == Need::Open
-                && self.files.is_public(id)
+                && self.files.is_readable(id)
             {
                 bytes += size;
                 self.push(host, Update::Prefetch(id));

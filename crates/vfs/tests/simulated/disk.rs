@@ -159,6 +159,7 @@ impl Disk {
             kind,
             is_executable: true,
             is_open: true,
+            is_private: false,
             attrs: None,
         }
     }
@@ -218,7 +219,7 @@ impl FileSystem for Disk {
         (Content::Unhashed, true)
     }
 
-    fn is_public(&self, _: DelegationId) -> bool {
+    fn is_readable(&self, _: DelegationId) -> bool {
         true
     }
 

@@ -171,6 +171,7 @@ impl Simulation {
                 kind: Kind::Idle { is_epoll: false },
                 is_executable: false,
                 is_open: false,
+                is_private: false,
                 attrs: None,
             };
             let room = PIPE_BYTES.saturating_sub(process.unread?);

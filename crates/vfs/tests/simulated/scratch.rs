@@ -133,6 +133,7 @@ impl Simulation {
             kind,
             is_executable: false,
             is_open: false,
+            is_private: false,
             attrs,
         };
         self.server.grant_open(self.number, |_, _| Some(inode))

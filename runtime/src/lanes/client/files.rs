@@ -16,8 +16,11 @@ pub(crate) type Described = Result<Mappable, i32>;
 
 impl CallLane {
     /// Fetches descriptions of the files of a process that is about to arrive, under the number
-    /// that home has given them.
-    pub(crate) fn files_ahead(&mut self, number: u64) -> Result<Vec<FileIdentity>, LaneError> {
+    /// that home has given them. Each comes with whether it is private.
+    pub(crate) fn files_ahead(
+        &mut self,
+        number: u64,
+    ) -> Result<Vec<(FileIdentity, bool)>, LaneError> {
         self.begin_request();
         Number::new(number).encode(self.sender.begin());
         self.sender.send(Kind::Files, self.request)?;
