@@ -13,7 +13,7 @@ pub(crate) fn run(mut setup: RuntimeSetup, is_root: bool) -> anyhow::Result<()> 
     // A private node serves root's own job.
     let changed =
         (is_root && setup.hosting.is_some()).then(|| nobody::change_user(&mut setup.storage));
-    let _partition = changed.transpose().context("change from root to nobody")?;
+    let _directories = changed.transpose().context("change from root to nobody")?;
     let ways = Arc::new(Ways::of(&setup)?);
     whole::host::run(&setup, closing::ending(), || ways.first_lane())
 }

@@ -168,7 +168,7 @@ fn run() -> anyhow::Result<()> {
     let is_root = is_root();
     let gives_up_root = is_root && setup.hosting.is_some();
     let changed = gives_up_root.then(|| nobody::change_user(&mut setup.storage));
-    let _partition = changed.transpose().context("change from root to nobody")?;
+    let _directories = changed.transpose().context("change from root to nobody")?;
     let (init, outside) = start_init(inside, is_root)?;
     let cpus =
         cpus::GuestCpus::new(init.pid, setup.cpus_below).context("choose the CPUs for guests")?;

@@ -18,8 +18,8 @@ pub(crate) const IDS: Ids = Ids {
 };
 
 /// Changes to nobody, and keeps the capabilities: namespaces are to belong to that user, who may not be allowed to make any.
-/// Returns the descriptor by which `storage` names its directory from now on.
-pub(crate) fn change_user(storage: &mut Storage) -> io::Result<Option<File>> {
+/// Returns the descriptors by which `storage` names its directories from now on.
+pub(crate) fn change_user(storage: &mut Storage) -> io::Result<[Option<File>; 2]> {
     // Probe the kernel before the change: afterwards this process is not dumpable, so that other processes of nobody cannot
     // read its secrets, and its own pagemap and mem belong to root, proc_pid(5). Both results are cached.
     sys::page_map::known();
@@ -37,13 +37,16 @@ pub(crate) fn change_user(storage: &mut Storage) -> io::Result<Option<File>> {
         );
     }
     let partition = storage.directory.take().and_then(hand_over);
-    storage.directory = partition
-        .as_ref()
-        .map(|open| format!("/proc/self/fd/{}/.", open.as_raw_fd()).into());
-    sys::privileges::change_user(IDS).map(|()| partition)
+    let unsent = storage.unsent.clone().and_then(hand_over);
+    let path = |open: &File| format!("/proc/self/fd/{}/.", open.as_raw_fd()).into();
+    storage.directory = partition.as_ref().map(path);
+    // After a failure it stays a path that cannot be used: `None` would name a directory that all homes share.
+    storage.unsent = unsent.as_ref().map(path).or(storage.unsent.take());
+    sys::privileges::change_user(IDS).map(|()| [partition, unsent])
 }
 
-/// Gives a partition of the cache to nobody. The directory above stays root's, so no other process of that user gets there.
+/// Gives a partition of the cache, or of the unsent changes, to nobody. The directory above stays root's, so no other
+/// process of that user gets there.
 fn hand_over(partition: PathBuf) -> Option<File> {
     node::cache::private_directory(partition.parent()?.to_owned())?;
     if !fs::symlink_metadata(&partition).is_ok_and(|found| found.uid() == NOBODY) {

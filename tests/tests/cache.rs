@@ -9,13 +9,14 @@ use testbed::cluster::{Cluster, Node};
 const FILES: usize = 24;
 const FILE_BYTES: usize = 100_000;
 
-/// Two nodes. The second one may not use the files that it sees of the first, because they are private.
+/// Two nodes. The second one may not use the files that it sees of the first, because others cannot read them. It may cache
+/// them: they are in the job's project, all of which the umask has closed.
 fn cluster(config: &str) -> Cluster {
     let cluster = Cluster::of(2, config);
     in_work(
         &cluster,
         &format!(
-            "umask 077; for n in $(seq {FILES}); do head -c {FILE_BYTES} /dev/urandom > $n; done; sleep 1.1"
+            "for n in $(seq {FILES}); do head -c {FILE_BYTES} /dev/urandom > $n; done; sleep 1.1"
         ),
     );
     cluster
@@ -23,7 +24,9 @@ fn cluster(config: &str) -> Cluster {
 
 fn in_work(cluster: &Cluster, script: &str) -> String {
     let top = cluster.directory().display();
-    let before = format!("export HOMENODE_CACHE={top}/history; mkdir -p {top}/work; cd {top}/work");
+    let before = format!(
+        "umask 077; export HOMENODE_CACHE={top}/history; mkdir -p {top}/work; cd {top}/work"
+    );
     cluster.node(1).script(&format!("{before}; {script}")).ok()
 }
 
@@ -55,6 +58,7 @@ fn fill(cluster: &Cluster) -> Vec<PathBuf> {
     let root = cluster.node(2).directory().join("state/cache");
     let entries = || {
         let partitions = fs::read_dir(&root).into_iter().flatten().flatten();
+        let partitions = partitions.filter(|one| one.path().is_dir());
         let all =
             partitions.flat_map(|one| fs::read_dir(one.path()).expect("a partition").flatten());
         let ours = all.filter(|entry| {
@@ -98,7 +102,7 @@ fn a_long_file_that_was_read_is_not_sent_again() {
     let cluster = cluster("");
     in_work(
         &cluster,
-        &format!("rm *; umask 077; head -c {BYTES} /dev/urandom > long"),
+        &format!("rm *; head -c {BYTES} /dev/urandom > long"),
     );
     assert!(read_all(&cluster) >= BYTES);
     let cached = || cluster.node(2).mosctl(&["cache", "--json"]).ok();
@@ -128,6 +132,26 @@ fn a_cleared_cache_is_filled_again() {
     drop(cluster.node(2).mosctl(&["cache", "--clear"]).ok());
     assert_eq!(cached_files(cluster.node(2)), 0);
     fill(&cluster);
+}
+
+#[test]
+fn entries_of_earlier_releases_are_dropped_once_and_saved_changes_stay() {
+    let cluster = cluster("");
+    let earlier = cluster.node(2).directory().join("state/cache/00-1000");
+    fs::create_dir_all(earlier.join("unsent")).expect("a partition");
+    let files = ["00", "00.part", "unsent/changes"].map(|name| earlier.join(name));
+    for file in &files {
+        fs::write(file, "secret").expect("an entry");
+    }
+    fill(&cluster);
+    assert_eq!(
+        files.each_ref().map(|file| file.exists()),
+        [false, false, true]
+    );
+    drop(cluster.node(2).mosctl(&["cache", "--clear"]).ok());
+    fs::write(&files[0], "public").expect("an entry");
+    fill(&cluster);
+    assert!(files[0].exists() && files[2].exists());
 }
 
 #[test]
@@ -172,7 +196,7 @@ fn the_configuration_turns_it_off() {
 #[test]
 fn a_library_crosses_once_for_all_processes_and_jobs() {
     let cluster = Cluster::of(2, "");
-    let script = r#"umask 077; head -c 24M /dev/urandom > blob
+    let script = r#"head -c 24M /dev/urandom > blob
         echo '__asm__(".section .rodata; .incbin \"blob\"; .text"); int f(void) { return 0; }' | gcc -shared -o libbig.so -x c -
         echo 'int f(void); int main(void) { return f(); }' | gcc -o tool -x c - -L. -lbig -Wl,-rpath,$PWD
         for job in 1 2; do seq 3 | mosexec --on n2 --lock --report xargs -P3 -n1 ./tool 2> report$job & done; wait
@@ -232,7 +256,7 @@ while held() > {LIMIT_MIB} * 1.125 + 2 * {file_mib}: time.sleep(0.1)
 guest.stdin.close(); sys.exit(guest.wait())"#
     );
     let script = format!(
-        "umask 077; for n in $(seq 0 {count}); do echo $n > $n; truncate -s {file_mib}M $n; done
+        "for n in $(seq 0 {count}); do echo $n > $n; truncate -s {file_mib}M $n; done
         python3 -c '{driver}' mosexec --on n2 --lock --verbose -- python3 -c '{guest}' 2>&1"
     );
     let said = in_work(&cluster, &script);

@@ -91,6 +91,24 @@ fn a_host_only_node_runs_guests_and_nothing_else() {
 }
 
 #[test]
+fn under_roots_daemon_only_a_containers_runtime_reaches_its_unsent_changes() {
+    if !nix::unistd::geteuid().is_root() {
+        assert!(std::env::var_os("CI").is_none(), "NOT RUN: it needs root");
+        return eprintln!("NOT RUN: it needs root");
+    }
+    let cluster = Cluster::of(2, "[guests]\nwhole = true\ncache_mib = 0");
+    let host = cluster.node(2).directory().display();
+    let said = cluster.node(1).script(&format!(
+        r#"until [ -e end ]; do sleep 0.05; done | mosexec --whole --on n2 --linger 0 sh -c 'echo; cat' | {{
+            trap 'touch end' EXIT; read line; stat -c '%u %a' {host}/state/saved {host}/state/saved/*-0
+            runtime=$(sed -n 's/.*runtime \([0-9]*\) runs guests.*/\1/p' {host}/mosd.log)
+            readlink /proc/$runtime/fd/* | grep -c /state/saved/
+        }}"#
+    ));
+    assert_eq!(said.ok(), "0 700\n65534 700\n1\n");
+}
+
+#[test]
 fn under_roots_daemon_guests_are_served_by_nobody_and_hidden_from_other_users() {
     if !nix::unistd::geteuid().is_root() {
         assert!(std::env::var_os("CI").is_none(), "NOT RUN: it needs root");

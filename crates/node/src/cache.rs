@@ -19,6 +19,9 @@ use tempfile::{NamedTempFile, TempPath};
 
 /// Names the directory for a user's jobs at home; empty: none.
 pub const VARIABLE: &str = "HOMENODE_CACHE";
+/// A file that says that no entry is of a release that cached private files. It lies beside the partitions, where
+/// nothing is evicted.
+const PURGED: &str = "purged";
 /// Bytes of its file system that a cache leaves to others.
 const SPARED_BYTES: u64 = 256 << 20;
 /// Part of the limit that may be added before the oldest entries are evicted, and that one entry may take.
@@ -303,6 +306,37 @@ pub fn trim(root: &Path, bytes_max: u64) {
     );
 }
 
+/// Removes the entries of all partitions in `root`, unless that has been done: earlier releases have cached private
+/// files. Subdirectories stay, since they hold saved changes.
+///
+/// # Errors
+/// An entry may be left, so the next call begins again.
+pub fn purge_once(root: &Path) -> io::Result<()> {
+    let mark = root.join(PURGED);
+    if mark.exists() {
+        return Ok(());
+    }
+    DirBuilder::new().recursive(true).mode(0o700).create(root)?;
+    // Another daemon may share the cache.
+    let unless_gone = |error: io::Error| match error.kind() {
+        io::ErrorKind::NotFound => Ok(()),
+        _ => Err(error),
+    };
+    let mut result = Ok(());
+    for (partition, _) in entries(root).filter(|(_, meta)| meta.is_dir()) {
+        for (path, _) in entries(&partition).filter(|(_, meta)| !meta.is_dir()) {
+            result = result.and(fs::remove_file(path).or_else(unless_gone));
+        }
+        // The removals before the mark, also after a power failure.
+        result = result.and(
+            File::open(partition)
+                .and_then(|it| it.sync_all())
+                .or_else(unless_gone),
+        );
+    }
+    result.and_then(|()| File::create(mark).map(drop))
+}
+
 fn evict(mut all: Vec<(PathBuf, fs::Metadata)>, bytes_max: u64) {
     all.sort_by_key(|(_, meta)| {
         std::cmp::Reverse((meta.atime(), meta.atime_nsec()).max((meta.mtime(), meta.mtime_nsec())))
@@ -378,6 +412,25 @@ mod tests {
         assert_eq!(usage(root.path()), [("other".to_owned(), 8, 256 * KIB)]);
         trim(root.path(), 0);
         assert_eq!(usage(root.path()), []);
+    }
+
+    #[test]
+    fn earlier_entries_are_purged_once_and_saved_changes_stay() {
+        let root = tempfile::tempdir().unwrap();
+        let [one, other] =
+            ["one", "other"].map(|name| Store::open(root.path().join(name), 1 << 20).unwrap());
+        let saved = one.directory.join("unsent/changes");
+        fs::create_dir(one.directory.join("unsent")).unwrap();
+        for path in [&saved, &other.directory.join("00.part")] {
+            fs::write(path, "earlier").unwrap();
+        }
+        one.put(&[0; 32], b"earlier");
+        purge_once(root.path()).unwrap();
+        assert!(one.get(&[0; 32]).is_none() && entries(&other.directory).count() == 0);
+        trim(root.path(), 0);
+        one.put(&[1; 32], b"later");
+        purge_once(root.path()).unwrap();
+        assert!(one.get(&[1; 32]).is_some() && saved.exists());
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use node::api::daemon::Cached;
-use protocol::messages::supervisor_setup::Storage;
+use protocol::messages::supervisor_setup::{RuntimeSetup, Storage};
 use protocol::transport::key_bytes::to_hex;
 use sys::thread::lock;
 
@@ -22,21 +22,45 @@ fn bytes_max(daemon: &Daemon) -> u64 {
     u64::from(daemon.config.guests.cache_mib) << 20
 }
 
-/// Returns what a job of this `user` of `home` may use here.
-pub(crate) fn storage(daemon: &Daemon, home: &Member, user: Option<u32>) -> Storage {
+/// Returns what the runtime with this `setup` may use here. Of that only the user's id counts, within the names of its `home`.
+pub(crate) fn storage(daemon: &Daemon, home: &Member, setup: &RuntimeSetup) -> Storage {
+    purge(daemon);
     let home = match daemon.purpose {
         // Home has another key for each job, and is this very user.
         Purpose::SshHost(_) => "ssh".to_owned(),
         _ => to_hex(home.key.as_bytes()),
     };
-    let name = user
-        .filter(|_| bytes_max(daemon) > 0)
-        .map(|user| format!("{home}-{user}"));
+    let name = setup.user.map(|user| format!("{home}-{user}"));
+    let partition = name.as_ref().filter(|_| bytes_max(daemon) > 0);
+    // Other daemons have no state directory, and their runtimes are the user's own.
+    let saves = setup.whole.is_some() && matches!(daemon.purpose, Purpose::Node);
     Storage {
-        directory: name.map(|name| root(daemon).join(name)),
+        directory: partition.map(|name| root(daemon).join(name)),
         bytes_max: bytes_max(daemon),
         only_public: true,
-        unsent: None,
+        unsent: name.filter(|_| saves).map(|name| unsent(daemon, &name)),
+    }
+}
+
+/// Makes the directory with this `name` for the unsent changes of whole jobs. Root's runtime gives it to nobody.
+fn unsent(daemon: &Daemon, name: &str) -> PathBuf {
+    // Not `unsent`: that is for the user's own runtimes, if this is that user's state directory.
+    let path = daemon.config.state.join("saved").join(name);
+    // After a failure the runtime reports that it cannot save, if it ever has to.
+    let _ = node::cache::private_directory(path.clone());
+    path
+}
+
+/// Drops what earlier releases have cached, even if the cache has been turned off since.
+fn purge(daemon: &Daemon) {
+    let root = root(daemon);
+    if (bytes_max(daemon) > 0 || root.exists())
+        && let Err(error) = node::cache::purge_once(&root)
+    {
+        tracing::warn!(
+            "empty {}, which may hold private files: {error}",
+            root.display()
+        );
     }
 }
 
@@ -98,4 +122,35 @@ pub(crate) fn show_of_hosts(daemon: &Daemon, clear: bool) -> anyhow::Result<Vec<
     }
     all.sort_by(|one, other| one.host.cmp(&other.host));
     Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+    use crate::config::Config;
+    use crate::state::State;
+
+    #[test]
+    fn each_user_has_a_directory_for_unsent_changes_that_home_cannot_choose() {
+        let state = tempfile::tempdir().unwrap();
+        let mut config = Config {
+            state: state.path().into(),
+            ..Config::default()
+        };
+        config.guests.cache_mib = 0;
+        let founder = State::founder(&config, "host", None).unwrap();
+        let daemon = Daemon::new(config, State::of_job(), founder, None, Purpose::Node).unwrap();
+        let home = daemon.own_entry().unwrap();
+        let mut setup = RuntimeSetup::new(([127, 0, 0, 1], 0).into(), String::new(), 2, (0, 0));
+        (setup.whole, setup.storage.unsent) = (Some(0), Some(state.path().join("chosen")));
+        for user in [1000, 1001] {
+            setup.user = Some(user);
+            let unsent = storage(&daemon, &home, &setup).unsent.unwrap();
+            let name = format!("saved/{}-{user}", to_hex(home.key.as_bytes()));
+            assert_eq!(unsent, state.path().join(name));
+            assert_eq!(unsent.metadata().unwrap().mode() & 0o777, 0o700);
+        }
+    }
 }

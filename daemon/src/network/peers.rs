@@ -119,7 +119,7 @@ fn answer(daemon: &Arc<Daemon>, lane: Lane, member: &Member, from: IpAddr) -> an
             if setup.home.ip().is_unspecified() && hosting.tunnel.is_none() {
                 setup.home.set_ip(from);
             }
-            setup.storage = crate::hosting::cache::storage(daemon, member, setup.user);
+            setup.storage = crate::hosting::cache::storage(daemon, member, &setup);
             setup.hosting = Some(hosting);
             runtimes::start(daemon, &setup, &member.name, &mut sender)
         }
