@@ -9,8 +9,8 @@ use testbed::cluster::{Cluster, Node};
 const FILES: usize = 24;
 const FILE_BYTES: usize = 100_000;
 
-/// Two nodes. The second one may not use the files that it sees of the first, because others cannot read them. It may cache
-/// them: they are in the job's project, all of which the umask has closed.
+/// Two nodes. The second one may not use the files that it sees of the first, because others cannot read them. It may
+/// cache them: they are in the job's project, all of which the umask has closed.
 fn cluster(config: &str) -> Cluster {
     let cluster = Cluster::of(2, config);
     in_work(

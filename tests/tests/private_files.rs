@@ -2,8 +2,8 @@
 
 use testbed::cluster::{Cluster, wait_for};
 
-/// Runs `script` in a project below a home directory that the host cannot enter. `secret BYTES FILE` makes a file that can be
-/// recognised, and `sent COMMAND` prints the bytes that home sends for a job.
+/// Runs `script` in a project below a home directory that the host cannot enter. `secret BYTES FILE` makes a file that
+/// can be recognised, and `sent COMMAND` prints the bytes that home sends for a job.
 fn in_project(cluster: &Cluster, script: &str) -> String {
     let top = cluster.directory().display();
     let before = format!(
@@ -17,7 +17,8 @@ fn in_project(cluster: &Cluster, script: &str) -> String {
     cluster.node(1).script(&format!("{before}\n{script}")).ok()
 }
 
-/// Returns the names of the files that `secret` has made and that the host has on its disk, when all its runtimes have ended.
+/// Returns the names of the files that `secret` has made and that the host has on its disk, when all its runtimes have
+/// ended.
 fn kept(cluster: &Cluster) -> String {
     let host = cluster.node(2);
     let count = |text| host.log().matches(text).count();

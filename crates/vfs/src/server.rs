@@ -171,8 +171,8 @@ impl<F: FileSystem> Server<F> {
         Some(id)
     }
 
-    /// The same for a path that no guest of `host` has asked for. Returns the file if its content may be prefetched. Of a
-    /// private one the host gets only the attributes.
+    /// The same for a path that no guest of `host` has asked for. Returns the file if its content may be prefetched. Of
+    /// a private one the host gets only the attributes.
     fn grant_ahead(&mut self, host: HostId, want: &Want) -> Option<DelegationId> {
         let id = self.grant_way(host, &want.path, want.need)?;
         let need = match self.is_private(id) {

@@ -22,7 +22,8 @@ fn bytes_max(daemon: &Daemon) -> u64 {
     u64::from(daemon.config.guests.cache_mib) << 20
 }
 
-/// Returns what the runtime with this `setup` may use here. Of that only the user's id counts, within the names of its `home`.
+/// Returns what the runtime with this `setup` may use here. Of that only the user's id counts, within the names of its
+/// `home`.
 pub(crate) fn storage(daemon: &Daemon, home: &Member, setup: &RuntimeSetup) -> Storage {
     purge(daemon);
     let home = match daemon.purpose {

@@ -266,8 +266,8 @@ impl Files {
         })
     }
 
-    /// Whether the regular file of delegation `id`, which has this canonical `path`, is private. That takes no system call if
-    /// it is delegated by its path, since the directories above it are watched then.
+    /// Whether the regular file of delegation `id`, which has this canonical `path`, is private. That takes no system
+    /// call if it is delegated by its path, since the directories above it are watched then.
     fn is_private(&self, id: DelegationId, path: &Path) -> bool {
         let mode_of = |directory: &Path| {
             let now = || link_attrs(&c_path(directory.as_os_str().as_bytes())?).ok();
