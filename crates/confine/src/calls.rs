@@ -243,12 +243,7 @@ pub(crate) const ROWS: &[Row] = &[
 
 /// Returns what is done about a call; `None`: it is not notified.
 pub(crate) fn action(nr: i64, args: &[u64; 6]) -> Option<Action> {
-    let matches = |row: &&Row| match row.when {
-        _ if row.nr != nr => false,
-        Always => true,
-        Is(index, value) => args[index as usize] as u32 == value,
-        IsNot(index, value) => args[index as usize] as u32 != value,
-    };
+    let matches = |row: &&Row| row.nr == nr && row.when.holds(args);
     ROWS.iter().find(matches).map(|row| row.action)
 }
 

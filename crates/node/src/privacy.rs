@@ -1,5 +1,5 @@
-//! Which of home's files are private. A host gets such a file only after a process of the job has begun to read it, and never gives
-//! it a name on its disk. Home decides, by this one rule for ordinary and whole jobs.
+//! Which of home's files are private. A host gets such a file only after a process of the job has begun to read it, and
+//! never gives it a name on its disk. Home decides, by this one rule for ordinary and whole jobs.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -43,8 +43,8 @@ impl Privacy {
         }
     }
 
-    /// Exempts the project of a job that works in `directory` with this `umask`: the nearest git repository, or else that directory.
-    /// The home directory, and those above it, are no project.
+    /// Exempts the project of a job that works in `directory` with this `umask`: the nearest git repository, or else
+    /// that directory. The home directory, and those above it, are no project.
     pub fn add_project(&mut self, directory: &Path, umask: u32) {
         let holds_home = |path: &&Path| {
             path.parent().is_none() || self.home.iter().any(|home| home.starts_with(path))
@@ -65,8 +65,8 @@ impl Privacy {
             .drain(..self.projects.len().saturating_sub(PROJECTS_MAX));
     }
 
-    /// Whether the file at a `path` without symbolic links is private. `modes` has its `st_mode`, and then those of the directories
-    /// above it.
+    /// Whether the file at a `path` without symbolic links is private. `modes` has its `st_mode`, and then those of the
+    /// directories above it.
     pub fn is_private(&self, path: &Path, modes: impl IntoIterator<Item = u32>) -> bool {
         let mut is_closed = false;
         for (level, (at, mode)) in path.ancestors().zip(modes).enumerate() {
@@ -88,7 +88,8 @@ impl Privacy {
         self.is_private(path, path.ancestors().map(mode))
     }
 
-    /// Whether a file lies directly in the home directory, or in one of its dot directories. Tools keep tokens there under any mode.
+    /// Whether a file lies directly in the home directory, or in one of its dot directories. Tools keep tokens there
+    /// under any mode.
     fn is_setting(&self, path: &Path) -> bool {
         let below = self
             .home
@@ -109,7 +110,8 @@ mod tests {
 
     use super::*;
 
-    /// Makes these files below a closed home directory. Returns those that are private for a job in `directory` with this `umask`.
+    /// Makes these files below a closed home directory. Returns those that are private for a job in `directory` with
+    /// this `umask`.
     fn private(files: &[(&str, u32)], directory: &str, umask: u32) -> String {
         let home = tempfile::tempdir().unwrap();
         let top = home.path().canonicalize().unwrap();

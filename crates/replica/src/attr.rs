@@ -1,4 +1,4 @@
-//! Attributes of files and file systems.
+//! Attributes of files.
 
 use std::collections::BTreeMap;
 
@@ -67,8 +67,23 @@ pub struct Denied {
     pub writing: bool,
 }
 
+/// What chattr(1) forbids.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "its attributes a and i")]
+pub enum Seal {
+    #[default]
+    None,
+    AppendOnly,
+    Immutable,
+}
+
 /// Extended attributes by their names.
 pub type Xattrs = BTreeMap<ByteBuf, ByteBuf>;
+
+/// Whether a job sees the extended attribute with this `name`.
+pub fn is_shown_xattr(name: &[u8]) -> bool {
+    name.starts_with(b"user.") || crate::acl::is_list(name)
+}
 
 /// The attributes of a file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,8 +95,13 @@ pub struct Attr {
     pub ownership: Ownership,
     /// What `--confine` denies although the mode allows it.
     pub denied: Denied,
-    /// Id of the mount: no link or rename leads from one to another.
+    pub seal: Seal,
+    /// Whether home sends its content only to a call that waits, and the host keeps none of it.
+    pub is_private: bool,
+    /// Id of the mount: no link or rename leads from one to another. An id is never used again.
     pub mount: u64,
+    /// Tells contents apart where device, inode number, size and times cannot.
+    pub token: u64,
     pub device: u64,
     pub ino: u64,
     pub nlink: u32,
@@ -90,6 +110,8 @@ pub struct Attr {
     pub atime: Time,
     pub mtime: Time,
     pub ctime: Time,
+    /// `None`: its file system does not record the time of creation.
+    pub born: Option<Time>,
     /// The text of a symbolic link.
     pub target: ByteBuf,
     pub xattrs: Xattrs,
@@ -99,6 +121,7 @@ impl Attr {
     /// Returns the version of the file's content.
     pub fn version(&self) -> Version {
         Version {
+            token: self.token,
             device: self.device,
             ino: self.ino,
             size: self.size,
@@ -130,23 +153,11 @@ impl Attr {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the fields of stat(2)")]
 pub struct Version {
+    /// See [`Attr::token`].
+    pub token: u64,
     pub device: u64,
     pub ino: u64,
     pub size: u64,
     pub mtime: Time,
     pub ctime: Time,
-}
-
-/// One of home's mounts.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the fields of statvfs(3)")]
-pub struct Volume {
-    pub is_read_only: bool,
-    pub block_bytes: u32,
-    pub blocks: u64,
-    pub blocks_free: u64,
-    pub blocks_available: u64,
-    pub files: u64,
-    pub files_free: u64,
-    pub name_bytes_max: u32,
 }

@@ -88,8 +88,20 @@ impl Content {
                 .sum::<u64>()
     }
 
-    pub(crate) fn spooled_bytes(&self) -> u64 {
-        bytes(&self.written)
+    /// Returns the bytes of new blocks that a write of this `range` takes at home, at least.
+    pub(crate) fn growth(&self, range: Range<u64>, block_bytes: u64) -> u64 {
+        let beyond = range.start.max(self.base_bytes())..range.end;
+        let blocks =
+            |gap: Range<u64>| gap.end.div_ceil(block_bytes) - gap.start.div_ceil(block_bytes);
+        match beyond.is_empty() {
+            true => 0,
+            false => self
+                .written
+                .gaps(&beyond)
+                .map(blocks)
+                .sum::<u64>()
+                .saturating_mul(block_bytes),
+        }
     }
 
     pub(crate) fn unsent_bytes(&self) -> u64 {

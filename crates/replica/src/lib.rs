@@ -6,17 +6,21 @@
 //! | file | concept |
 //! |---|---|
 //! | `name.rs`, `attr.rs` | names, ids and attributes of files |
+//! | `acl.rs`, `volume.rs` | access control lists; home's mounts |
 //! | `messages.rs` | requests, home's updates, and the changes of the log |
 //! | `directory.rs`, `content.rs`, `node.rs` | what is known of one file |
 //! | `log.rs` | changes that home has not applied yet |
 //! | `replica.rs` | the tree, and queries |
-//! | `replica/names.rs`, `replica/writes.rs` | the job's changes |
+//! | `replica/names.rs`, `replica/writes.rs`, `replica/attributes.rs` | the job's changes |
+//! | `replica/attempts.rs`, `replica/room.rs` | changes whose result only home knows; home's free room |
+//! | `replica/spools.rs`, `replica/opens.rs` | written content that home has; files that processes have open |
 //! | `lock.rs`, `replica/locks.rs` | the locks that home holds for the job |
 //! | `replica/sending.rs`, `replica/updates.rs` | the log's way home, and home's answers |
 //! | `salvage.rs`, `replica/unmade.rs` | changes that home has not made, for a later job |
 //! | `replica/losses.rs` | the files that a failure concerns |
 #![forbid(unsafe_code)]
 
+pub mod acl;
 mod attr;
 mod content;
 mod directory;
@@ -27,11 +31,13 @@ mod name;
 mod node;
 mod replica;
 pub mod salvage;
+mod volume;
 
-pub use attr::{Attr, Denied, Kind, Ownership, Time, Version, Volume, Xattrs};
+pub use attr::{Attr, Denied, Kind, Ownership, Seal, Time, Version, Xattrs, is_shown_xattr};
 pub use content::{CHUNK_BYTES, Extent, SpoolId};
 pub use lock::{Family, Level, Lock};
 pub use log::{Batch, Step};
-pub use messages::{Change, Found, Request, Seen, Seq, Update};
+pub use messages::{Attempt, Change, Found, Request, Seen, Seq, Update, Verdict};
 pub use name::{Name, NodeId, Place};
-pub use replica::{Effect, Refusal, Replica, SetAttr, Stat, Unmade};
+pub use replica::{Effect, NewMode, Refusal, Replica, SetAttr, Stat, Unmade, Write};
+pub use volume::{Mount, Rules, Space, Volume};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use crate::content::SpoolId;
-use crate::messages::{Change, Seen, Seq};
+use crate::messages::{Attempt, Change, Seen, Seq};
 use crate::name::NodeId;
 
 #[derive(Debug)]
@@ -42,7 +42,14 @@ impl Step {
                     Change::Xattr {
                         value: Some(bytes), ..
                     }
-                    | Change::Create { target: bytes, .. },
+                    | Change::Create { target: bytes, .. }
+                    | Change::Attempt(
+                        _,
+                        Attempt::Xattr {
+                            value: Some(bytes), ..
+                        }
+                        | Attempt::Create { target: bytes, .. },
+                    ),
                 ) => bytes.len() as u64,
                 Step::Change(_) => 0,
             }

@@ -5,20 +5,23 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use crate::attr::{Attr, Kind, Time, Volume};
+use crate::attr::{Attr, Kind, Time};
 use crate::lock::Lock;
 use crate::name::{Name, NodeId, Place};
+use crate::volume::{Mount, Volume};
 
 /// The number of an entry of the log. The first is 1.
 pub type Seq = u64;
 
-/// What a replica lacks. Home answers each request with [`Update::Entries`] or [`Update::Unlisted`].
+/// What a replica lacks. Home answers with updates, or with [`Update::Unlisted`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Request {
     /// One name. Unless its directory is large, home sends all.
     Lookup(Place),
     /// All names of a directory.
     List(NodeId),
+    /// The present state of the mount that has this file.
+    Volume(NodeId),
 }
 
 impl Request {
@@ -26,7 +29,7 @@ impl Request {
     pub fn dir(&self) -> NodeId {
         match self {
             Request::Lookup(place) => place.dir,
-            Request::List(dir) => *dir,
+            Request::List(dir) | Request::Volume(dir) => *dir,
         }
     }
 }
@@ -77,12 +80,72 @@ pub enum Update {
     Diverted(NodeId),
     /// A file that the job has created has this inode number.
     Created(NodeId, u64),
+    /// Home keeps a file that the job has written and then removed. It has this mtime there.
+    Spared(NodeId, Time),
     /// A change of this file in the present batch has failed. The replica keeps the job's version.
     Failed(NodeId),
     /// The replica gives those versions up. Home's follow.
     Withdrawn,
     /// The state of a mount.
     Volume(u64, Volume),
+    /// All mounts, each behind those above it.
+    Mounts(Vec<Mount>),
+    /// What has become of the [`Change::Attempt`] with this number.
+    Attempted(Seq, Verdict),
+}
+
+/// A change that the job waits for, because only home knows its result. The replica has not made it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the fields of the changes with these names")]
+pub enum Attempt {
+    Create {
+        place: Place,
+        node: NodeId,
+        kind: Kind,
+        mode: u16,
+        target: ByteBuf,
+    },
+    Link {
+        place: Place,
+        node: NodeId,
+    },
+    Rename {
+        from: Place,
+        to: Place,
+        node: NodeId,
+        replaced: Option<Seen>,
+        is_exchange: bool,
+    },
+    Mode {
+        node: NodeId,
+        mode: u16,
+    },
+    Xattr {
+        node: NodeId,
+        name: ByteBuf,
+        value: Option<ByteBuf>,
+    },
+    /// open(2) for writing.
+    Open(Seen),
+    /// fallocate(2), with or without `FALLOC_FL_KEEP_SIZE`.
+    Allocate {
+        file: Seen,
+        range: Range<u64>,
+        keeps_size: bool,
+    },
+    /// statvfs(3), of the mount that has this file.
+    Measure(NodeId),
+}
+
+/// Home's answer to an [`Attempt`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Verdict {
+    /// Home has made it.
+    Made,
+    /// It has failed with this errno, which the job gets.
+    Refused(i32),
+    /// It depends on a change that has failed. The replica logs it, so that both are saved.
+    Postponed,
 }
 
 /// A change that home is to make.
@@ -135,7 +198,7 @@ pub enum Change {
         name: ByteBuf,
         value: Option<ByteBuf>,
     },
-    /// utimensat(2). It finishes a file: home dates back a file that is written, until this change.
+    /// utimensat(2). It finishes a file: home holds a written file open until this change.
     Times {
         file: Seen,
         atime: Option<Time>,
@@ -151,9 +214,80 @@ pub enum Change {
     RefreshFile(NodeId),
     /// Home is to send [`Update::Settled`] for a file again.
     Settle(NodeId),
+    /// All that [`Update::Diverted`] has asked for precedes this entry.
+    Resent(NodeId),
+    /// Home answers with [`Update::Attempted`] and this number.
+    Attempt(Seq, Attempt),
+}
+
+impl Attempt {
+    /// Returns the change that has its effect, if there is one.
+    pub fn change(self) -> Option<Change> {
+        Some(match self {
+            Attempt::Create {
+                place,
+                node,
+                kind,
+                mode,
+                target,
+            } => {
+                let (locks, joins) = (Vec::new(), false);
+                Change::Create {
+                    place,
+                    node,
+                    kind,
+                    mode,
+                    target,
+                    locks,
+                    joins,
+                }
+            }
+            Attempt::Link { place, node } => Change::Link { place, node },
+            Attempt::Rename {
+                from,
+                to,
+                node,
+                replaced,
+                is_exchange,
+            } => Change::Rename {
+                from,
+                to,
+                node,
+                replaced,
+                is_exchange,
+            },
+            Attempt::Mode { node, mode } => Change::Mode { node, mode },
+            Attempt::Xattr { node, name, value } => Change::Xattr { node, name, value },
+            Attempt::Open(_) | Attempt::Allocate { .. } | Attempt::Measure(_) => return None,
+        })
+    }
+
+    /// Returns the file that it is about.
+    pub fn subject(&self) -> NodeId {
+        match self {
+            Attempt::Create { node, .. }
+            | Attempt::Link { node, .. }
+            | Attempt::Rename { node, .. }
+            | Attempt::Mode { node, .. }
+            | Attempt::Xattr { node, .. }
+            | Attempt::Measure(node) => *node,
+            Attempt::Open(file) | Attempt::Allocate { file, .. } => file.node,
+        }
+    }
 }
 
 impl Change {
+    /// Returns the names that it changes.
+    pub fn places(&self) -> Vec<&Place> {
+        match self {
+            Change::Create { place, .. }
+            | Change::Link { place, .. }
+            | Change::Remove { place, .. } => vec![place],
+            Change::Rename { from, to, .. } => vec![from, to],
+            _ => Vec::new(),
+        }
+    }
+
     /// Returns the file that it changes.
     pub fn subject(&self) -> Option<NodeId> {
         match self {
@@ -173,7 +307,9 @@ impl Change {
             | Change::Unlock { .. }
             | Change::RefreshName(_)
             | Change::RefreshFile(_)
-            | Change::Settle(_) => None,
+            | Change::Settle(_)
+            | Change::Resent(_)
+            | Change::Attempt(..) => None,
         }
     }
 

@@ -19,6 +19,8 @@ pub(crate) struct Node {
     pub(crate) lookups: u64,
     /// Whether home has been told that jobs use it.
     pub(crate) is_used: bool,
+    /// Whether a job has created it, and its id stands in for home's inode number.
+    pub(crate) has_own_ino: bool,
     /// The last entry of the log that changes it.
     pub(crate) changed: Seq,
     pub(crate) directory: Option<Box<Directory>>,
@@ -47,6 +49,10 @@ pub(crate) struct Edits {
     pub(crate) content: Content,
     /// Writes into the spool file that have begun and not ended.
     pub(crate) writes: u32,
+    /// Whether home has it open for writing by the time that it applies the log's last entry.
+    pub(crate) is_being_written: bool,
+    /// The log's head when its content was changed last.
+    pub(crate) written: Seq,
     /// The entries of the log that stand for its unsent content and times.
     pub(crate) data_entry: Option<Seq>,
     pub(crate) times_entry: Option<Seq>,
@@ -61,9 +67,13 @@ pub(crate) struct Edits {
     pub(crate) is_kept: bool,
     /// Home's version, while that has the same content.
     pub(crate) settled: Option<Version>,
+    /// Whether home has called that version private.
+    pub(crate) is_private: bool,
     /// Its inode number at home, and the last mtime that home has confirmed.
     pub(crate) ino_at_home: Option<u64>,
     pub(crate) mtime_at_home: Option<Time>,
+    /// The mtimes with which a fetch may have put it there.
+    pub(crate) mtimes_saved: Vec<Time>,
 }
 
 impl Node {
@@ -76,6 +86,7 @@ impl Node {
             names: 0,
             lookups: 0,
             is_used: false,
+            has_own_ino: false,
             changed: 0,
             edits: None,
         }

@@ -1,9 +1,14 @@
 //! The tree of files that a host knows, and the queries that it answers.
 
+mod attempts;
+mod attributes;
 mod locks;
 mod losses;
 mod names;
+mod opens;
+mod room;
 mod sending;
+mod spools;
 mod unmade;
 mod updates;
 mod writes;
@@ -12,18 +17,18 @@ use std::ops::Range;
 
 use foldhash::{HashMap, HashSet};
 
-use crate::attr::{Attr, Kind, Ownership, Time, Version, Volume};
-use crate::content::{Content, Extent, SpoolId};
+use crate::attr::{Attr, Kind, Ownership, Time, Version};
+use crate::content::{Extent, SpoolId};
 use crate::directory::Directory;
 use crate::log::{Entry, Log};
 use crate::messages::{Change, Found, Request, Seen, Seq};
 use crate::name::{Name, NodeId, Place};
 use crate::node::Node;
+pub use attributes::SetAttr;
+pub use names::NewMode;
 pub use unmade::Unmade;
-pub use writes::SetAttr;
+pub use writes::Write;
 
-/// The device of a file that a job has created, until the replica adopts home's values.
-const NO_DEVICE: u64 = u64::MAX;
 /// Most directories above a file. It only ends a cycle, which a hostile home could send.
 const DEPTH_MAX: usize = 4096;
 
@@ -34,6 +39,8 @@ pub enum Refusal {
     Errno(i32),
     /// It has changed nothing, and is to be repeated when home has answered this request.
     Miss(Request),
+    /// It has asked home, and is to be repeated when home has applied this entry of the log.
+    Await(Seq),
     /// It fails, because `--confine` does not let the job change this file.
     Denied(NodeId),
 }
@@ -74,16 +81,19 @@ pub struct Stat {
     pub atime: Time,
     pub mtime: Time,
     pub ctime: Time,
+    pub born: Option<Time>,
 }
 
 /// Home's files as far as jobs have needed them, with the jobs' changes.
 #[derive(Debug)]
 pub struct Replica {
     nodes: HashMap<NodeId, Node>,
-    volumes: HashMap<u64, Volume>,
+    volumes: HashMap<u64, room::Ledger>,
     /// Home's devices. The index of a file's device is mixed into its inode number.
     devices: Vec<u64>,
     log: Log,
+    attempts: attempts::Attempts,
+    opens: opens::Opens,
     /// The last entry that changes each name, until home has applied it.
     pending_names: HashMap<Place, Seq>,
     /// Files whose times are held back, because they are open for writing.
@@ -97,6 +107,9 @@ pub struct Replica {
     failed_changes: Vec<Change>,
     /// The last entry that asks for an update again.
     refresh: Seq,
+    /// The log's head when the first of the present jobs started, and when they were told of their end.
+    jobs_began: Seq,
+    hung_up: Option<Seq>,
     newly_used: Vec<NodeId>,
     effects: Vec<Effect>,
     next_node: u64,
@@ -111,6 +124,8 @@ impl Replica {
             volumes: HashMap::default(),
             devices: vec![device],
             log: Log::default(),
+            attempts: attempts::Attempts::default(),
+            opens: opens::Opens::default(),
             pending_names: HashMap::default(),
             unfinished: HashSet::default(),
             settled: HashMap::default(),
@@ -118,6 +133,8 @@ impl Replica {
             failed: HashSet::default(),
             failed_changes: Vec::new(),
             refresh: 0,
+            jobs_began: 0,
+            hung_up: None,
             newly_used: Vec::new(),
             effects: Vec::new(),
             next_node: NodeId::FIRST_OF_HOST.0,
@@ -161,11 +178,13 @@ impl Replica {
 
     /// Returns the attributes that the job sees.
     pub fn stat(&self, id: NodeId) -> Answer<Stat> {
-        let attr = self.attr(id)?;
+        let Node {
+            attr, has_own_ino, ..
+        } = self.node(id)?;
         let device = self
             .devices
             .iter()
-            .position(|device| *device == attr.device);
+            .position(|device| *device == attr.device && !has_own_ino);
         let (has_own_user, has_own_group) = match attr.ownership {
             Ownership::Own | Ownership::Lent { .. } => (true, true),
             Ownership::Foreign { is_in_group, .. } => (false, is_in_group),
@@ -183,18 +202,24 @@ impl Replica {
             atime: attr.atime,
             mtime: attr.mtime,
             ctime: attr.ctime,
+            born: attr.born,
         })
     }
 
-    /// Returns the mount of a file.
-    pub fn volume(&self, id: NodeId) -> Answer<Volume> {
-        let volume = self.volumes.get(&self.attr(id)?.mount);
-        Ok(volume.copied().unwrap_or_default())
+    /// As [`stat`](Self::stat), for a job that touches the file. The root of a mount is known only then.
+    pub fn examine(&self, id: NodeId) -> Answer<Stat> {
+        match self.volume(id)?.space {
+            Some(_) => self.stat(id),
+            None => Err(Refusal::Miss(Request::Volume(id))),
+        }
     }
 
     /// Returns the file with this name, if there is one.
     pub fn find(&self, dir: NodeId, name: &[u8]) -> Answer<Option<NodeId>> {
-        let limit = self.volume(dir)?.name_bytes_max as usize;
+        let limit = self
+            .volume(dir)?
+            .space
+            .map_or(0, |space| space.name_bytes_max as usize);
         match self.directory(dir)?.get(name) {
             Some(None) if limit > 0 && name.len() > limit => {
                 Err(Refusal::Errno(libc::ENAMETOOLONG))
@@ -212,12 +237,14 @@ impl Replica {
         self.find(dir, name)?.map(|id| self.refer(id)).transpose()
     }
 
-    fn refer(&mut self, id: NodeId) -> Answer<Stat> {
+    /// Adds a reference of the kernel to a file.
+    pub fn refer(&mut self, id: NodeId) -> Answer<Stat> {
         let node = self.node_mut(id)?;
         node.lookups += 1;
         if !std::mem::replace(&mut node.is_used, true) && id < NodeId::FIRST_OF_HOST {
             self.newly_used.push(id);
         }
+        self.note_shown(id);
         self.stat(id)
     }
 
@@ -339,6 +366,7 @@ impl Replica {
             return;
         }
         self.orphans.remove(&id);
+        self.forget_shown(id);
         self.unfinished.remove(&id);
         self.settled.remove(&id);
         if let Some(edits) = self.nodes.remove(&id).and_then(|node| node.edits) {
@@ -347,46 +375,6 @@ impl Replica {
             if edits.is_kept {
                 self.log.push(Entry::Change(Change::Release(id)));
             }
-        }
-    }
-
-    /// Returns an entry after which all spool files are [clean](Self::clean_spools), unless they are written again. Home names a file's
-    /// version only after a batch that changes the file, and the last batch of an open file may have no change.
-    pub fn settle_spools(&mut self) -> Seq {
-        for (id, node) in self.nodes.iter().filter(|(_, node)| node.attr.nlink > 0) {
-            if let Some(edits) = &node.edits
-                && edits.content.spool.is_some()
-                && edits.settled.is_none()
-            {
-                self.log.push(Entry::Change(Change::Settle(*id)));
-            }
-        }
-        self.head()
-    }
-
-    /// Returns the files whose spool files home has all of, with its version and the bytes that they take, the oldest first.
-    pub fn clean_spools(&self) -> Vec<(NodeId, Version, u64)> {
-        let clean = self.nodes.iter().filter_map(|(id, node)| {
-            let edits = node.edits.as_ref().filter(|edits| edits.writes == 0)?;
-            (!self.has_failed(*id)).then_some(())?;
-            let version = edits
-                .settled
-                .filter(|_| edits.content.spool.is_some() && node.attr.nlink > 0)?;
-            Some((*id, version, edits.content.spooled_bytes()))
-        });
-        let mut clean = Vec::from_iter(clean);
-        clean.sort_by_key(|(_, version, _)| version.ctime);
-        clean
-    }
-
-    /// Gives up one of the [`clean_spools`](Self::clean_spools): the file is read from home's version from now on.
-    pub fn evict(&mut self, id: NodeId) {
-        let edits = self.nodes.get_mut(&id).and_then(|node| node.edits.as_mut());
-        if let Some(edits) = edits.filter(|edits| edits.writes == 0 && !self.failed.contains(&id))
-            && let Some(version) = edits.settled
-        {
-            let former = std::mem::replace(&mut edits.content, Content::of(version));
-            self.effects.extend(former.spool.map(Effect::Unspool));
         }
     }
 }

@@ -12,6 +12,10 @@ use serde_bytes::ByteBuf;
 use crate::attr::{Kind, Time, Xattrs};
 use crate::content::SpoolId;
 
+/// Begins the name of a changed file whose remaining links the job has never seen. It has that name while it is
+/// written.
+pub const IN_TRANSIT: &str = ".homenode-linked-";
+
 /// What a file has at home unless somebody else has changed it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marks {
@@ -69,12 +73,15 @@ pub struct Outcome {
 pub struct Salvage {
     /// In no order.
     pub departures: Vec<Departure>,
+    /// The files that a lost job has written, and has removed when it was told of its end. No other item depends on
+    /// them.
+    pub cleanup: Vec<Departure>,
     /// Each with the spool that has what the job has written. Directories come first, from the top down.
     pub outcomes: Vec<(Outcome, Option<SpoolId>)>,
 }
 
 impl Salvage {
-    /// Whether home lacks nothing but the times of directories.
+    /// Whether home lacks nothing but the cleanup, and the times of directories.
     pub fn is_empty(&self) -> bool {
         let is_trivial = |(outcome, _): &(Outcome, _)| {
             outcome.marks.kind == Kind::Directory && !outcome.has_new_attributes

@@ -42,7 +42,15 @@ pub fn kind(file: impl AsFd) -> io::Result<u64> {
 
 /// Whether only this kernel changes file systems of this kind.
 pub fn is_local(kind: u64) -> bool {
-    LOCAL.iter().any(|(_, local)| *local == kind)
+    local_name(kind).is_some()
+}
+
+/// Returns a name of such a kind.
+pub fn local_name(kind: u64) -> Option<&'static str> {
+    LOCAL
+        .iter()
+        .find(|(_, local)| *local == kind)
+        .map(|(name, _)| *name)
 }
 
 /// The same by the name of the kind.

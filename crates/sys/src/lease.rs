@@ -89,6 +89,16 @@ pub fn is_only_open(file: BorrowedFd<'_>, watcher: i32) -> bool {
     is_only
 }
 
+/// Whether any process has `file` open or mapped for writing; it must be open for reading only here. The check holds a
+/// lease for a moment. `false` also for another user's file, of which the kernel does not tell.
+pub fn has_writer(file: BorrowedFd<'_>) -> bool {
+    // By default this signal is ignored, unlike SIGIO.
+    let taken = control(file, F_SETSIG, libc::SIGURG)
+        .and_then(|_| control(file, libc::F_SETLEASE, libc::F_RDLCK))
+        .and_then(|_| give_back(file));
+    taken.is_err_and(|error| error.raw_os_error() == Some(libc::EAGAIN))
+}
+
 /// Gives a command of fcntl(2) that nix lacks, and that takes a number or nothing.
 fn control(file: BorrowedFd<'_>, command: i32, value: i32) -> io::Result<i32> {
     // SAFETY: no pointers are passed.

@@ -75,24 +75,30 @@ pub fn control(terminal: impl AsFd) -> io::Result<()> {
     crate::check(unsafe { libc::ioctl(terminal.as_fd().as_raw_fd(), libc::TIOCSCTTY, 0) }).map(drop)
 }
 
-/// Makes a pseudoterminal. Returns its master, which does not block and is in packet mode, and its slave.
-pub fn open_pair() -> io::Result<(File, File)> {
+/// Returns the number that the slave of a pseudoterminal has in `/dev/pts`. `None`: it is another terminal.
+pub fn number(terminal: impl AsFd) -> Option<u32> {
+    const SLAVES: u32 = 136;
+    let device = device(terminal).ok()?.into();
+    (libc::major(device) == SLAVES).then(|| libc::minor(device))
+}
+
+/// Makes a pseudoterminal with the lowest free number. Returns its master, which does not block.
+pub fn open_master() -> io::Result<File> {
     let flags = libc::O_NOCTTY | libc::O_NONBLOCK;
-    let master = File::options()
+    File::options()
         .read(true)
         .write(true)
         .custom_flags(flags)
-        .open("/dev/ptmx")?;
+        .open("/dev/ptmx")
+}
+
+/// Puts a `master` into packet mode, and opens its slave.
+pub fn open_slave(master: &File) -> io::Result<File> {
     // Unlock the slave, and turn packet mode on.
     for (number, value) in [(libc::TIOCSPTLCK as _, 0i32), (libc::TIOCPKT as _, 1)] {
         // SAFETY: both requests read an int.
-        unsafe { request(&master, number, value) }?;
+        unsafe { request(master, number, value) }?;
     }
-    let slave = open_slave(&master)?;
-    Ok((master, slave))
-}
-
-fn open_slave(master: &File) -> io::Result<File> {
     let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC;
     // SAFETY: no pointers are passed.
     let fd = crate::check(unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER, flags) })?;

@@ -20,7 +20,7 @@ use crate::console::{Console, FromLeader, ToLeader};
 use crate::deputy::Confined;
 use crate::job::{NOT_WRITTEN, Task};
 use crate::requests::{Reply, Request, Started};
-use crate::{journal, local, threads, untold};
+use crate::{journal, local, threads, untold, view};
 pub use hosts::Wanted;
 use inherit::Inheritance;
 use report::Waits;
@@ -111,7 +111,13 @@ pub fn run(options: &Options) -> anyhow::Result<i32> {
                 "the job has ended with its deputy here, and its latest changes of files may be missing: {}",
                 started.how_to_fetch
             );
-            job.die(&[vec![first], untold::incomplete(&journal::repair(&journal))].concat())
+            job.die(
+                &[
+                    vec![first],
+                    untold::incomplete(&journal::repair(&journal, "/".as_ref())),
+                ]
+                .concat(),
+            )
         }
     };
     inheritance.take_offsets(&outcome.exit.offsets);
@@ -146,7 +152,9 @@ fn submit(
         spec: Box::new(inheritance.spec.clone()),
         linger: options.linger,
     };
-    let files = Vec::from_iter([console.as_fd()].into_iter().chain(inheritance.streams()));
+    let shared_memory = view::open_shared_memory();
+    let files = [console.as_fd()].into_iter().chain(inheritance.streams());
+    let files = Vec::from_iter(files.chain(shared_memory.as_ref().map(AsFd::as_fd)));
     for _ in 0..ATTEMPTS {
         let deputy = hosts::connect(options)?;
         // From here on a signal may be meant for a handler of the job.

@@ -144,8 +144,8 @@ struct State {
     applied: Seq,
     /// See [`wire::ToHome::Unsent`].
     unsent: (Vec<(Seq, OsString)>, u64),
-    /// Whether the host keeps changes that did not reach home, and how often it has said so.
-    has_saved: bool,
+    /// The changes that did not reach home and that the host keeps, and how often it has named them.
+    saved: Vec<wire::Summary>,
     savings: u64,
     /// Since when the host is silent, and how long it is waited for, if the user is to know that.
     silence: Option<(Instant, Duration)>,
@@ -159,6 +159,8 @@ struct State {
     connecting: usize,
     addresses: Addresses,
     last_job: JobId,
+    /// The device of that job's `/dev/shm`.
+    shared_memory: Option<u64>,
     /// No process is left of the jobs up to this one, and their changes end with this entry.
     idle: (JobId, Seq),
     linger: Duration,
@@ -397,6 +399,7 @@ impl Deputy {
     /// Gives the host up.
     fn lose(&self, why: String) {
         self.twins.clear();
+        lock(&self.mirror).abandon();
         let streams = self.change(|state| {
             state.lost.get_or_insert(why);
             Vec::from_iter(state.streams.values().cloned())

@@ -34,7 +34,7 @@ pub fn to_host(mut bytes: &[u8]) {
         ));
     }
     drop(replica.take(replica.head(), 4096, |_, _| false));
-    drop(replica.salvage(Unmade::Unconfirmed));
+    drop(replica.salvage(Unmade::Unconfirmed, &[]));
 }
 
 /// A message of either direction of a console.
@@ -49,7 +49,7 @@ pub fn console(bytes: &[u8]) {
 pub fn saved_changes(bytes: &[u8]) {
     if let Ok(mut file) = sys::memfd::create(c"saved")
         && file
-            .write_all(&[crate::saved::MAGIC, bytes].concat())
+            .write_all(&[crate::saved::MAGICS[0], bytes].concat())
             .is_ok()
     {
         drop(crate::saved::read(&file));

@@ -4,6 +4,7 @@
 mod calls;
 mod hostile;
 mod pair;
+mod refusals;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -157,7 +158,7 @@ fn after_changes_on_both_sides_at_once_the_next_job_sees_home() {
 
 /// Runs a job of so many `calls` in `home` and in a `plain` directory, and returns what the host saves when home is lost.
 fn crash_after(
-    calls: usize,
+    (calls, is_power_cut): (usize, bool),
     [home, plain]: [&Path; 2],
     (random, history): (&mut SmallRng, &mut Vec<String>),
 ) -> fs::File {
@@ -175,7 +176,7 @@ fn crash_after(
         history.extend(outcome.is_ok().then(|| format!("job: {call:?}")));
         history.extend(pair.step(random));
     }
-    pair.crash()
+    pair.crash(is_power_cut)
 }
 
 fn fetch(saved: &fs::File, home: &Path) -> Replayed {
@@ -189,7 +190,7 @@ fn after_a_crash_at_any_moment_a_fetch_completes_the_job() {
     for (mut random, mut history) in seeds(200) {
         let (home, plain) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (paths, calls) = ([home.path(), plain.path()], random.random_range(1..120));
-        let saved = crash_after(calls, paths, (&mut random, &mut history));
+        let saved = crash_after((calls, false), paths, (&mut random, &mut history));
         // A fetch may be cut short, too, and is repeated then.
         for _ in 0..2 {
             let told = fetch(&saved, home.path());
@@ -204,10 +205,33 @@ fn after_a_crash_at_any_moment_a_fetch_completes_the_job() {
 }
 
 #[test]
+fn after_a_power_cut_a_fetch_completes_a_file_that_nobody_has_dated_back() {
+    let (home, path) = (tempfile::tempdir().unwrap(), PathBuf::from("file"));
+    let mut pair = Pair::new(home.path());
+    pair.call(&Call::Create(path.clone())).unwrap();
+    pair.call(&Call::Write(path.clone(), None, "first".to_owned().into()))
+        .unwrap();
+    pair.drain_while_open();
+    pair.call(&Call::Write(
+        path.clone(),
+        None,
+        " second".to_owned().into(),
+    ))
+    .unwrap();
+    let told = fetch(&pair.crash(true), home.path());
+    assert_eq!((told.conflicts, told.errors), (Vec::new(), Vec::new()));
+    assert_eq!(fs::read(home.path().join(path)).unwrap(), b"first second");
+}
+
+#[test]
 fn a_fetch_destroys_nothing_that_home_has_written_since() {
     for (mut random, mut history) in seeds(100) {
         let (home, plain) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let saved = crash_after(60, [home.path(), plain.path()], (&mut random, &mut history));
+        let saved = crash_after(
+            (60, random.random()),
+            [home.path(), plain.path()],
+            (&mut random, &mut history),
+        );
         let files = tree(home.path())
             .into_keys()
             .map(|path| home.path().join(path));

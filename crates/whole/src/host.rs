@@ -1,5 +1,6 @@
 //! A host's side: the container, and the process beside it that serves its files and streams.
 
+mod acl;
 mod calls;
 mod chunks;
 mod command;
@@ -10,17 +11,26 @@ mod fuse;
 mod init;
 mod jobs;
 mod keeper;
+mod kernel;
 mod leader;
+mod lock_calls;
 mod locks;
+mod mappings;
+mod mounts;
 mod network;
+mod opens;
+mod output_locks;
 mod owners;
 mod prefetch;
 mod processes;
 mod pty;
 mod questions;
 mod root;
+mod saver;
+mod shared_memory;
 mod siblings;
 mod spool;
+mod terminals;
 mod upload;
 
 use std::sync::{Arc, mpsc};
@@ -45,9 +55,13 @@ use jobs::{Jobs, Order};
 use keeper::Keeper;
 use locks::Locks;
 use network::Network;
+use opens::Opens;
+use output_locks::OutputLocks;
 use prefetch::Hint;
 use processes::Processes;
 use questions::Questions;
+use saver::Saver;
+use shared_memory::Pass;
 use siblings::Siblings;
 
 /// What the container's processes get from this one.
@@ -56,8 +70,11 @@ struct Services {
     processes: Arc<Processes>,
     questions: Arc<Questions>,
     locks: Arc<Locks>,
+    output_locks: OutputLocks,
     network: Arc<Network>,
     keeper: Arc<Keeper>,
+    saver: Arc<Saver>,
+    opens: Opens,
     siblings: Siblings,
 }
 
@@ -68,6 +85,8 @@ impl Services {
         self.network.catch_up();
         let connections = self.network.connections.all();
         connections.iter().for_each(|stream| stream.flush());
+        self.opens.report();
+        self.files.reconcile_shared_memory(Pass::Contents);
         self.files.barrier()
     }
 }
@@ -110,10 +129,10 @@ pub fn run(
     };
     let home = Outbox::start(sender)?;
     let files = Arc::new(Files::new(&welcome, &setup.storage, &home)?);
-    let kernel = fuse::serve(&files, container.take_device()?, ids)?;
+    kernel::connect(&files, container.take_root()?, ids)?;
     prefetch::start(&files)?;
-    let shelf = Shelf::new(setup, welcome.identity);
-    let keeper = Arc::new(Keeper::new(&files, shelf, container.pidfd()?));
+    let saver = Arc::new(Saver::new(&files, Shelf::new(setup, welcome.identity)));
+    let keeper = Arc::new(Keeper::new(&files, container.pidfd()?));
     let (outbox, own) = (Arc::clone(&home), Arc::clone(&keeper));
     threads::spawn("closing", move || {
         while signals.wait().is_ok_and(|signal| closing.contains(signal)) {
@@ -123,42 +142,53 @@ pub fn run(
     })?;
     let (orders, inbox) = mpsc::channel();
     let listen = {
-        let (files, keeper, orders) = (Arc::clone(&files), Arc::clone(&keeper), orders.clone());
-        move || listen(first.collect(), receiver, (&files, &keeper), &orders)
+        let (files, keeper, saver) = (Arc::clone(&files), Arc::clone(&keeper), Arc::clone(&saver));
+        let orders = orders.clone();
+        move || {
+            listen(first.collect(), receiver, (&files, &saver), &orders);
+            keeper.lose_home();
+        }
     };
     threads::spawn("from-home", listen)?;
     container.describe_home(&welcome)?;
     let log = open(wire::LOG_LANE)?.0;
     let entered = container.await_root()?;
     let questions = Arc::new(Questions::new(&home));
+    let processes = Arc::new(Processes::new(entered.proc.into(), &files));
+    keeper.processes.get_or_init(|| Arc::clone(&processes));
     let services = Arc::new(Services {
-        processes: Arc::clone(
-            (keeper.processes).get_or_init(|| Arc::new(Processes::new(entered.proc.into()))),
-        ),
-        siblings: Siblings::join(&files, &keeper)?,
-        keeper: Arc::clone(&keeper),
+        opens: Opens::new(&files, &processes),
+        siblings: Siblings::join(&files, &keeper, &saver)?,
+        processes,
+        keeper,
+        saver: Arc::clone(&saver),
         locks: Locks::start(&files, &questions)?,
+        output_locks: OutputLocks::default(),
         network: Network::start(&files, &questions, entered.factory.into())
             .context("set up the container's network")?,
         questions,
         files: Arc::clone(&files),
     });
     let (own, namespace) = (Arc::clone(&services), container.namespace.clone());
-    calls::serve(entered.calls, entered.device, move |call| {
-        match call.number() {
-            libc::SYS_flock | libc::SYS_fcntl => own.locks.serve(call),
-            _ => owners::serve(call, ids, &namespace).unwrap_or_else(|| own.network.serve(call)),
+    calls::serve(entered.calls, &files, move |call| {
+        if lock_calls::is_about_lock(call) {
+            let otherwise = |file: &_, wanted: &_| output_locks::serve(call, file, wanted, &own);
+            return own.locks.serve(call, otherwise);
+        } else if call.number() == libc::SYS_mmap {
+            return own.files.mappings.serve(call);
         }
+        (acl::serve(call, &own.files).or_else(|| owners::serve(call, ids, &namespace)))
+            .unwrap_or_else(|| own.network.serve(call))
     })?;
     upload::start(&services, log)?;
-    keeper.tell_saved(None);
+    saver.tell(None);
     home.send(&ToHome::Ready {
         now: clock::now(),
         cores: cores(),
         pid: std::process::id(),
         processor: sys::processor::features(),
     });
-    let jobs = Jobs::new(container, services, kernel, orders)?;
+    let jobs = Jobs::new(container, services, orders)?;
     // This thread must never wait for the kernel's FUSE: its end tells the init that this process is killed.
     let (running, ended) = mpsc::channel::<()>();
     threads::spawn("jobs", move || {
@@ -166,14 +196,14 @@ pub fn run(
         drop(running);
     })?;
     while ended.recv().is_ok() {}
-    keeper.save_rest();
-    if lock(&files.state).is_lost {
-        return Ok(());
+    saver.save_rest();
+    if !lock(&files.state).is_lost {
+        home.send(&ToHome::Drained);
+        files.chunks.flush();
+        files.retire_spools(true);
+        home.drain_to(0);
     }
-    home.send(&ToHome::Drained);
-    files.chunks.flush();
-    files.retire_spools(true);
-    home.drain_to(0);
+    saver.persevere();
     Ok(())
 }
 
@@ -202,7 +232,7 @@ fn open_lane(
 fn listen(
     mut messages: Vec<ToHost>,
     mut receiver: Receiver,
-    (files, keeper): (&Arc<Files>, &Keeper),
+    (files, saver): (&Arc<Files>, &Saver),
     orders: &mpsc::Sender<Order>,
 ) {
     // Sending fails only while this process ends.
@@ -211,14 +241,15 @@ fn listen(
         for message in messages {
             match message {
                 ToHost::Update(Update::Withdrawn) => {
-                    keeper.take_failed();
+                    saver.take_failed();
                     order(Order::Save);
                     files.update(Update::Withdrawn);
                 }
+                ToHost::Update(Update::Mounts(mounts)) => order(Order::Mount(mounts)),
                 ToHost::Update(update) => files.update(update),
                 ToHost::Answered(request) => files.resume(|other| *other == request, Ok(())),
                 ToHost::Acknowledged(seq) => files.acknowledge(seq),
-                ToHost::Chunk { node, index, data } => chunks::arrive(files, (node, index), data),
+                ToHost::Chunk { node, index, chunk } => chunks::arrive(files, (node, index), chunk),
                 ToHost::Start { job, spec, now } => order(Order::Start(job, spec, now)),
                 ToHost::Stream(stream, flow) => order(Order::Stream(stream, flow)),
                 ToHost::Likely(node, ranges) => files.chunks.hint(Hint::Likely(node, ranges)),
@@ -238,5 +269,4 @@ fn listen(
             Err(error) => break tracing::debug!("home is lost: {error}"),
         }
     }
-    keeper.lose_home();
 }

@@ -51,6 +51,8 @@ pub struct Spec {
     pub ignored: u64,
     pub files: Vec<Inherited>,
     pub terminal: Option<Terminal>,
+    /// The numbers of the user's pseudoterminals at home.
+    pub terminals: Vec<u32>,
     /// The option `-j`, and its number.
     pub jobs: Option<Option<u32>>,
 }
@@ -127,6 +129,8 @@ pub struct Terminal {
     pub modes: Modes,
     pub size: Size,
     pub is_controlling: bool,
+    /// Its number in `/dev/pts`.
+    pub number: Option<u32>,
 }
 
 /// The end of a job's first process.

@@ -4,14 +4,18 @@
 
 mod access;
 mod apply;
+mod attempts;
 mod conflicts;
 mod content;
 mod create;
+mod failures;
 mod listing;
 mod locks;
+mod mounts;
 mod sockets;
 mod status;
 mod unfinished;
+mod versions;
 mod watch;
 
 use std::os::fd::{AsFd, OwnedFd};
@@ -21,7 +25,8 @@ use std::sync::Arc;
 use confine::grants::Index;
 use confine::hints::Denials;
 use foldhash::{HashMap, HashSet};
-use replica::{Found, Kind, Name, NodeId, Place, Seq, Update};
+use node::privacy::Privacy;
+use replica::{Found, Kind, Name, NodeId, Place, Rules, Update};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::io::{Errno, Result};
 
@@ -45,6 +50,12 @@ const FAILURES_MAX: usize = 500_000;
 struct Known {
     identity: Identity,
     stamp: Stamp,
+    mode: u16,
+    /// Whether the user may write it.
+    is_writable: bool,
+    /// See [`replica::Attr::token`].
+    token: u64,
+    watch: Option<i32>,
     epoch: u32,
     /// The epoch of home's last change of the content. A job that has seen only an earlier one is in conflict with it.
     written: u32,
@@ -63,7 +74,6 @@ struct Listing {
     is_complete: bool,
     /// Whether it has been found too long to be sent unasked.
     is_large: bool,
-    watch: Option<i32>,
     /// Whether the user may rename the files of others in it, or it holds ssh's configuration: see [`replica::Ownership::Lent`].
     lends: Lends,
     /// Requests for it.
@@ -87,11 +97,14 @@ pub(crate) struct Mirror {
     /// What a confined job may use, and what it has been denied.
     grants: Option<Index>,
     denials: Denials,
+    privacy: Privacy,
     nodes: HashMap<NodeId, Known>,
     by_identity: HashMap<Identity, NodeId>,
     next_node: u64,
-    /// A directory of each mount, and whether inotify reports all changes there.
-    mounts: HashMap<u64, (NodeId, bool)>,
+    mounts: mounts::Mounts,
+    /// The directory `/dev`, of which the replica gets only `shm`.
+    devices: Option<NodeId>,
+    doubts: HashMap<NodeId, versions::Doubt>,
     /// Files that have lost their last name since [`finish`](Self::finish).
     orphans: HashSet<NodeId>,
     open_directories: HashMap<NodeId, Arc<OwnedFd>>,
@@ -101,10 +114,10 @@ pub(crate) struct Mirror {
     applying: apply::Applying,
     unfinished: unfinished::Unfinished,
     conflicts: conflicts::Conflicts,
+    failures: failures::Failures,
     /// Names that have been recorded as missing.
     missing: usize,
     locks: locks::Locks,
-    applied: Seq,
     updates: Vec<Update>,
 }
 
@@ -116,22 +129,26 @@ impl Mirror {
         journal: Journal,
         grants: Option<Index>,
     ) -> Result<(Mirror, Found)> {
+        let mut mounts = mounts::Mounts::new(root);
         let root = rustix::fs::open(
             root,
             OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
             Mode::empty(),
         )?;
-        let status = Status::of(&root)?;
+        let status = mounts.status_of(&root)?;
         let mut mirror = Mirror {
             root: Arc::new(root),
             host: host.to_owned(),
             rights: Rights::of_process(grants.is_some()),
             grants,
             denials: Denials::default(),
+            privacy: Privacy::of_user(),
             nodes: HashMap::default(),
             by_identity: HashMap::default(),
             next_node: NodeId::ROOT.0,
-            mounts: HashMap::default(),
+            mounts,
+            devices: None,
+            doubts: HashMap::default(),
             orphans: HashSet::default(),
             open_directories: HashMap::default(),
             watches: watch::Watches::new(),
@@ -140,9 +157,9 @@ impl Mirror {
             applying: apply::Applying::default(),
             unfinished: unfinished::Unfinished::new(journal),
             conflicts: conflicts::Conflicts::default(),
+            failures: failures::Failures::default(),
             missing: 0,
             locks: locks::Locks::default(),
-            applied: 0,
             updates: Vec::new(),
         };
         let id = mirror.add(None, &status);
@@ -272,6 +289,9 @@ impl Mirror {
             known.names.reserve_exact(1);
             known.names.push(place.clone());
         }
+        if place.dir == NodeId::ROOT && place.name.as_bytes() == b"dev" {
+            self.devices = id;
+        }
     }
 
     /// Records a file under the `id` that the replica has given it, or under a new one.
@@ -285,6 +305,10 @@ impl Mirror {
         let known = Known {
             identity: status.identity,
             stamp: status.stamp,
+            mode: status.mode,
+            is_writable: true,
+            token: 0,
+            watch: None,
             epoch: 0,
             written: 0,
             names: Vec::new(),
@@ -292,11 +316,40 @@ impl Mirror {
             listing: (status.identity.kind == Kind::Directory).then(Box::default),
         };
         self.nodes.insert(id, known);
-        self.by_identity.insert(status.identity, id);
+        // A change of a file in an overlay's lower layer parts that name from the others. So each name gets an id.
+        if !(status.has_aliases() && self.is_on_overlay(id)) {
+            self.by_identity.insert(status.identity, id);
+        }
         if status.has_aliases() {
             self.watches.audited.insert(id);
         }
         id
+    }
+
+    fn is_on_overlay(&self, id: NodeId) -> bool {
+        self.mount_of(id)
+            .is_ok_and(|mount| mount.volume.rules == Rules::Overlay)
+    }
+
+    /// Records that another inode has taken the place of a file's.
+    fn reidentify(&mut self, id: NodeId, identity: Identity) -> Result<()> {
+        let former = std::mem::replace(&mut self.known_mut(id)?.identity, identity);
+        if self.by_identity.get(&former) == Some(&id) {
+            self.by_identity.remove(&former);
+        }
+        self.by_identity.insert(identity, id);
+        self.updates.push(Update::Created(id, identity.inode().1));
+        Ok(())
+    }
+
+    /// Whether a name is of the container's own `/proc`, `/sys` or `/dev`.
+    fn is_of_container(&self, place: &Place) -> bool {
+        match place.name.as_bytes() {
+            name if place.dir == NodeId::ROOT => {
+                OWN_DIRECTORIES.iter().any(|own| own.as_bytes() == name)
+            }
+            _ => self.devices == Some(place.dir) && self.shared_memory_at(place).is_none(),
+        }
     }
 
     /// Drops the record of a file that has no name.
@@ -309,9 +362,10 @@ impl Mirror {
             {
                 self.by_identity.remove(&identity);
             }
-            self.watches.audited.remove(&id);
+            self.watches.forget(id);
+            self.doubts.remove(&id);
             self.readers.close(id);
-            self.unfinished.end(id);
+            self.finish_file(id);
         }
     }
 
@@ -337,19 +391,11 @@ impl Mirror {
             self.open_directories.clear();
         }
         for (id, place) in below.into_iter().rev() {
-            let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            let opened = rustix::fs::openat2(
-                &fd,
-                place.name.as_bytes(),
-                flags,
-                Mode::empty(),
-                ResolveFlags::NO_SYMLINKS,
-            );
+            let opened = self.open_at(&fd, &place, OFlags::DIRECTORY);
             let identity = self.known(id)?.identity;
+            let is_shown = !self.is_of_container(&place) || self.devices == Some(id);
             match opened {
-                Ok(opened)
-                    if Status::of(&opened)?.identity == identity && !is_of_container(&place) =>
-                {
+                Ok(opened) if is_shown && self.mounts.status_of(&opened)?.identity == identity => {
                     fd = Arc::new(opened)
                 }
                 Ok(_) | Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => {
@@ -362,16 +408,30 @@ impl Mirror {
         Ok(fd)
     }
 
+    /// Opens a name in a directory with `O_PATH` and these `flags`, without following a link.
+    fn open_at(&self, dir: &OwnedFd, place: &Place, flags: OFlags) -> Result<OwnedFd> {
+        let flags = flags | OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        match self.shared_memory_at(place) {
+            Some(directory) => directory.try_clone().map_err(content::errno),
+            None => rustix::fs::openat2(
+                dir,
+                place.name.as_bytes(),
+                flags,
+                Mode::empty(),
+                ResolveFlags::NO_SYMLINKS,
+            ),
+        }
+    }
+
     /// Opens a file with `O_PATH`.
     fn locate(&mut self, id: NodeId) -> Result<OwnedFd> {
         if id == NodeId::ROOT {
             return self.root.try_clone().map_err(content::errno);
         }
         let place = self.place(id)?;
-        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let dir = self.open_directory(place.dir)?;
-        let fd = rustix::fs::openat(dir, place.name.as_bytes(), flags, Mode::empty())?;
-        (Status::of(&fd)?.identity == self.known(id)?.identity)
+        let fd = self.open_at(&dir, &place, OFlags::empty())?;
+        (self.mounts.status_of(&fd)?.identity == self.known(id)?.identity)
             .then_some(fd)
             .ok_or(Errno::STALE)
     }
@@ -383,7 +443,17 @@ impl Mirror {
     }
 
     fn status_at(&mut self, place: &Place) -> Result<Option<Status>> {
-        match Status::at(self.open_directory(place.dir)?.as_fd(), &place.name) {
+        if self.devices == Some(place.dir) {
+            let directory = self.shared_memory_at(place).map(OwnedFd::try_clone);
+            return directory
+                .map(|fd| self.mounts.status_of(fd.map_err(content::errno)?))
+                .transpose();
+        }
+        let (dir, mount) = (
+            self.open_directory(place.dir)?,
+            self.known(place.dir)?.identity.mount,
+        );
+        match self.mounts.status_at((dir.as_fd(), mount), &place.name) {
             Err(Errno::NOENT) => Ok(None),
             found => found.map(Some),
         }
@@ -395,7 +465,7 @@ impl Mirror {
         if let Some(id) = self
             .entry(place)
             .flatten()
-            .filter(|_| is_of_container(place))
+            .filter(|_| self.is_of_container(place))
         {
             return Ok(Some(id));
         }
@@ -438,9 +508,14 @@ impl Mirror {
 
     /// Records what a name has been found to be.
     fn take_in(&mut self, place: &Place, status: Option<&Status>) -> Option<NodeId> {
-        let id = status.map(|status| match self.by_identity.get(&status.identity) {
-            Some(id) => *id,
-            None => self.add(None, status),
+        let former = self.entry(place).flatten();
+        let id = status.map(|status| {
+            let same = former.filter(|id| {
+                self.known(*id)
+                    .is_ok_and(|known| known.identity == status.identity)
+            });
+            let known = same.or_else(|| self.by_identity.get(&status.identity).copied());
+            known.unwrap_or_else(|| self.add(None, status))
         });
         // Of several names this one is known to lead to the file.
         let is_other_name = |id| self.place(id).is_ok_and(|last| last != *place);
@@ -458,11 +533,12 @@ impl Mirror {
         let Some(known) = self
             .nodes
             .get_mut(&id)
-            .filter(|known| known.stamp != status.stamp)
+            .filter(|known| (known.stamp, known.mode) != (status.stamp, status.mode))
         else {
             return;
         };
         let former = std::mem::replace(&mut known.stamp, status.stamp);
+        known.mode = status.mode;
         self.watches
             .audited
             .extend(status.has_aliases().then_some(id));
@@ -470,6 +546,10 @@ impl Mirror {
             return;
         }
         known.epoch = known.epoch.wrapping_add(1);
+        if !self.doubts.is_empty() && self.doubts.remove(&id).is_some() {
+            // Only the mode may have changed, which no version has.
+            known.token = mounts::random();
+        }
         if (former.size, former.mtime) != (status.stamp.size, status.stamp.mtime) {
             known.written = known.epoch;
             self.unfinished.end(id);
@@ -492,17 +572,25 @@ impl Mirror {
     /// Returns the present status of a file, and tells the replica if that is news. `ESTALE`: the file has lost its names.
     fn restat(&mut self, id: NodeId) -> Result<Status> {
         if id == NodeId::ROOT {
-            let status = Status::of(&*self.root)?;
+            let status = self.mounts.status_of(&*self.root)?;
             self.compare(id, &status);
             return Ok(status);
         }
         loop {
             let place = self.place(id)?;
             let identity = self.known(id)?.identity;
-            if let Some(status) = self
-                .status_at(&place)?
-                .filter(|status| status.identity == identity)
+            let status = self.status_at(&place)?;
+            let is_copy = |other: Identity| {
+                (other.mount, other.kind) == (identity.mount, identity.kind)
+                    && self.applying.is_changing(id)
+                    && self.is_on_overlay(id)
+            };
+            if let Some(status) =
+                status.filter(|status| status.identity == identity || is_copy(status.identity))
             {
+                if status.identity != identity {
+                    self.reidentify(id, status.identity)?;
+                }
                 self.compare(id, &status);
                 return Ok(status);
             } else if self.observe(&place)? == Some(id) {
@@ -510,11 +598,4 @@ impl Mirror {
             }
         }
     }
-}
-
-fn is_of_container(place: &Place) -> bool {
-    place.dir == NodeId::ROOT
-        && OWN_DIRECTORIES
-            .iter()
-            .any(|name| name.as_bytes() == place.name.as_bytes())
 }

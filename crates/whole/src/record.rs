@@ -8,6 +8,7 @@ use std::os::fd::AsFd;
 
 use nix::fcntl::{FcntlArg, fcntl};
 use replica::Level;
+use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
 
 /// The size of the structure.
@@ -27,9 +28,19 @@ pub struct Record {
     pub owner: i32,
 }
 
-fn level(kind: i16) -> Option<Level> {
+/// Returns the level of an `l_type`.
+pub(crate) fn level(kind: i16) -> Option<Level> {
     let found = TYPES.iter().find(|(_, other)| *other == i32::from(kind));
     found.map(|(level, _)| *level)
+}
+
+/// Returns the operation of flock(2) that sets this `level` without waiting.
+pub(crate) fn flock_operation(level: Level) -> FlockOperation {
+    match level {
+        Level::Free => FlockOperation::NonBlockingUnlock,
+        Level::Shared => FlockOperation::NonBlockingLockShared,
+        Level::Exclusive => FlockOperation::NonBlockingLockExclusive,
+    }
 }
 
 impl From<Record> for libc::flock {

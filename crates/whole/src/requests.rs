@@ -61,8 +61,8 @@ pub(crate) struct Started {
     pub(crate) exceeds_home: bool,
     /// Changes of earlier jobs' daemons that home could not make.
     pub(crate) problems: Vec<String>,
-    /// Whether the host keeps changes of earlier jobs.
-    pub(crate) has_saved: bool,
+    /// The changes of earlier jobs that the host keeps.
+    pub(crate) saved: Vec<crate::saved::Summary>,
     /// The advice for such changes.
     pub(crate) how_to_fetch: String,
 }

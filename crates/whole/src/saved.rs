@@ -1,12 +1,14 @@
 //! Changes that did not reach home, as the host keeps them until `mosexec --whole --fetch`: a file for each [`Salvage`].
 //!
-//! The file begins with [`MAGIC`]. Each [`Item`] follows its length, and precedes the bytes that the job has written.
+//! The file begins with one of the [`MAGICS`]. Each [`Item`] follows its length, and precedes the bytes that the job
+//! has written.
 
 mod replay;
 mod shelf;
+mod summary;
 
 use std::fs::File;
-use std::io::{self, BufWriter, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 
 use replica::SpoolId;
@@ -15,10 +17,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::wire;
 pub(crate) use replay::{Replayed, replay};
-pub(crate) use shelf::{Saved, Shelf};
+pub(crate) use shelf::{Draft, Purpose, Saved, Shelf};
+pub use summary::Summary;
+pub(crate) use summary::summarise;
 
-/// Has the version of the format.
-pub(crate) const MAGIC: &[u8] = b"homenode unsent changes 1\n";
+/// The versions of the format, the present one first. Version 1 has no [`Item::Commands`].
+pub(crate) const MAGICS: [&[u8]; 2] = [
+    b"homenode unsent changes 2\n",
+    b"homenode unsent changes 1\n",
+];
 const ITEM_BYTES_MAX: u32 = 32 << 20;
 const PIECE_BYTES: u64 = 1 << 20;
 
@@ -27,11 +34,22 @@ enum Item {
     Departure(Departure),
     Outcome(Outcome),
     End,
+    /// Those of the jobs that have made the changes.
+    Commands(Vec<String>),
+}
+
+/// So many `bytes` at an `offset` of a spool, which belong `at` an offset of the file.
+pub(crate) struct Piece {
+    pub(crate) spool: SpoolId,
+    pub(crate) offset: u64,
+    pub(crate) bytes: usize,
+    pub(crate) at: u64,
 }
 
 /// A file that has been read, but for the job's bytes.
 #[derive(Default)]
 pub(crate) struct Contents {
+    commands: Vec<String>,
     departures: Vec<Departure>,
     /// Each with the offset of those bytes.
     outcomes: Vec<(Outcome, u64)>,
@@ -46,33 +64,40 @@ fn written_pieces(outcome: &Outcome) -> impl Iterator<Item = (u64, usize)> {
     })
 }
 
-/// Writes a `salvage` into `out`. `read` fills a buffer from a spool, at an offset.
+/// Writes the `salvage` of these `commands` into `out`, but for the job's bytes: `copy` writes each piece of those.
 pub(crate) fn write(
-    out: impl Write,
+    out: &File,
     salvage: &Salvage,
-    read: impl Fn(SpoolId, &mut [u8], u64) -> io::Result<()>,
+    commands: &[String],
+    mut copy: impl FnMut(Piece) -> io::Result<()>,
 ) -> io::Result<()> {
-    let (mut out, mut buffer) = (BufWriter::new(out), Vec::new());
-    let put = |out: &mut BufWriter<_>, item: Item| {
-        let mut bytes = Vec::new();
+    let put = |at: &mut u64, item: Item| {
+        let mut bytes = vec![0; 4];
         wire::encode(&item, &mut bytes);
-        out.write_all(&(bytes.len() as u32).to_le_bytes())?;
-        out.write_all(&bytes)
+        let length = bytes.len() as u32 - 4;
+        bytes[..4].copy_from_slice(&length.to_le_bytes());
+        out.write_all_at(&bytes, *at)
+            .map(|()| *at += bytes.len() as u64)
     };
-    out.write_all(MAGIC)?;
+    out.write_all_at(MAGICS[0], 0)?;
+    let mut at = MAGICS[0].len() as u64;
+    put(&mut at, Item::Commands(commands.to_vec()))?;
     for departure in &salvage.departures {
-        put(&mut out, Item::Departure(departure.clone()))?;
+        put(&mut at, Item::Departure(departure.clone()))?;
     }
     for (outcome, spool) in &salvage.outcomes {
-        put(&mut out, Item::Outcome(outcome.clone()))?;
+        put(&mut at, Item::Outcome(outcome.clone()))?;
         for (offset, bytes) in written_pieces(outcome) {
-            buffer.resize(bytes, 0);
-            read(spool.ok_or(ErrorKind::NotFound)?, &mut buffer, offset)?;
-            out.write_all(&buffer)?;
+            copy(Piece {
+                spool: spool.ok_or(ErrorKind::NotFound)?,
+                offset,
+                bytes,
+                at,
+            })?;
+            at += bytes as u64;
         }
     }
-    put(&mut out, Item::End)?;
-    out.flush()
+    put(&mut at, Item::End)
 }
 
 pub(crate) fn read(file: &File) -> io::Result<Contents> {
@@ -85,7 +110,7 @@ pub(crate) fn read(file: &File) -> io::Result<Contents> {
         io::Result::Ok(taken)
     };
     let (mut at, mut contents) = (0, Contents::default());
-    if take(&mut at, MAGIC.len())? != MAGIC {
+    if !MAGICS.contains(&&take(&mut at, MAGICS[0].len())?[..]) {
         return Err(damaged());
     }
     loop {
@@ -105,6 +130,7 @@ pub(crate) fn read(file: &File) -> io::Result<Contents> {
                 contents.outcomes.push((outcome, at));
                 at = behind;
             }
+            Item::Commands(commands) => contents.commands = commands,
             Item::End => return Ok(contents),
         }
     }

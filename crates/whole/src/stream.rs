@@ -9,14 +9,14 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::AsFd;
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::poll::PollFlags;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use node::probes::DOUBT_AFTER;
-use replica::Seq;
+use replica::{Level, Seq};
 use sys::thread::lock;
 
 use crate::job::Channel;
@@ -69,6 +69,8 @@ pub(crate) struct Stream {
     changed: Condvar,
     /// The file while it is read. Locked from a read until its bytes are sent.
     source: Mutex<Option<Arc<File>>>,
+    /// The file until it is closed.
+    file: Weak<File>,
     /// Readable once the direction is to stop.
     stop_reading: EventFd,
     stop_writing: EventFd,
@@ -164,6 +166,7 @@ impl Stream {
             }),
             changed: Condvar::new(),
             source: Mutex::new(is_reading.then(|| Arc::clone(&file))),
+            file: Arc::downgrade(&file),
             stop_reading: EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?,
             stop_writing: EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?,
         });
@@ -221,6 +224,22 @@ impl Stream {
     /// Returns the bytes that have come, and wait to be written.
     pub(crate) fn queued_bytes(&self) -> usize {
         lock(&self.state).queued_bytes
+    }
+
+    /// At home: sets the flock(2) of the regular file that a job writes, without waiting.
+    ///
+    /// # Errors
+    /// `EINPROGRESS`: the lock would be lowered before bytes are written that have come.
+    pub(crate) fn lock(&self, level: Level) -> io::Result<()> {
+        let file = self.file.upgrade().filter(|_| self.channel == Channel::Log);
+        let file = file.ok_or(rustix::io::Errno::BADF)?;
+        if level < Level::Exclusive && self.queued_bytes() > 0 {
+            return Err(rustix::io::Errno::INPROGRESS.into());
+        }
+        Ok(rustix::fs::flock(
+            &*file,
+            crate::record::flock_operation(level),
+        )?)
     }
 
     fn halt_reading(&self, state: &mut State) {

@@ -17,10 +17,11 @@ use serde_bytes::ByteBuf;
 
 pub use crate::job::{Exit, Spec};
 pub use crate::record::Record;
+pub use crate::saved::Summary;
 pub use crate::sockets::{Binding, Endpoint, Kind, News, Notice, Twin};
 
 /// Changes with any of these messages.
-pub const VERSION: u16 = 3;
+pub const VERSION: u16 = 4;
 /// The numbers in the first frame of each lane.
 pub const CONTROL_LANE: u64 = 1;
 pub const LOG_LANE: u64 = 2;
@@ -59,6 +60,9 @@ pub enum Question {
     /// Raises a lock, without waiting.
     Lock(NodeId, Lock),
     TestLock(NodeId, Record),
+    /// Does flock(2) on the file of a [`Log`](crate::job::Channel::Log), without waiting. `EINPROGRESS`: home has not
+    /// written all its bytes yet.
+    LockOutput(StreamId, replica::Level),
     Bind(Twin, Binding),
     Listen(Twin),
     /// The connection is made with the socket of the `twin`, if there is one. Its stream follows the answer.
@@ -90,6 +94,14 @@ pub enum Flow {
     Closed,
 }
 
+/// A part of one of home's files.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Chunk {
+    pub data: ByteBuf,
+    /// Whether it may get a name on the host's disk: its file is not private, and its version vouches for it.
+    pub may_be_kept: bool,
+}
+
 /// Home's first message.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Welcome {
@@ -115,7 +127,7 @@ pub enum ToHost {
     Chunk {
         node: NodeId,
         index: u64,
-        data: Result<ByteBuf, i32>,
+        chunk: Result<Chunk, i32>,
     },
     /// A program is about to read these ranges of a file.
     Likely(NodeId, Vec<std::ops::Range<u64>>),
@@ -154,6 +166,8 @@ pub enum ToHome {
     },
     /// See [`replica::Replica::take_used`].
     Used(Vec<NodeId>),
+    /// See [`replica::Replica::note_open`].
+    Open(Vec<NodeId>),
     Stream(StreamId, Flow),
     Ask(Ticket, Question),
     Network(Notice),
@@ -173,12 +187,14 @@ pub enum ToHome {
     Processes(Vec<Process>),
     /// The first of the files whose content waits for the link, each with its entry of the log, and the number of all.
     Unsent(Vec<(Seq, OsString)>, u64),
-    /// Whether the host keeps changes that did not reach home, and why it could not save the latest. It comes before
-    /// [`Ready`](Self::Ready), after `--fetch`, and answers [`Update::Withdrawn`].
+    /// The changes that did not reach home and that the host keeps, and why it could not save the latest. It comes
+    /// before [`Ready`](Self::Ready), after `--fetch`, and answers [`Update::Withdrawn`].
     Saved {
-        has_any: bool,
+        summaries: Vec<Summary>,
         failure: Option<String>,
     },
+    /// Lines about changes that the host could not log.
+    Problems(Vec<String>),
     /// `--confine` has kept a job from changing this file.
     Denied(NodeId),
     Ping,

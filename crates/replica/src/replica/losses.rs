@@ -35,6 +35,11 @@ impl Replica {
         self.failed.contains(&id)
     }
 
+    /// Whether home could not make some change.
+    pub fn has_failures(&self) -> bool {
+        !self.failed.is_empty()
+    }
+
     /// Returns the written files that home has not been told to finish, and whose writer `is_killed`. That tells by a file's id, its
     /// inode number and its last entry of the log.
     pub fn cut_files(&self, is_killed: impl Fn(NodeId, u64, Seq) -> bool) -> Vec<NodeId> {
@@ -56,6 +61,11 @@ impl Replica {
             .chain(self.unfinished.iter().copied())
             .filter(is_cut)
             .collect()
+    }
+
+    /// Records that the jobs are told of their end. What they remove of their own files from now on is incomplete.
+    pub fn note_hangup(&mut self) {
+        self.hung_up = Some(self.log.head);
     }
 
     /// Makes an incomplete file look older than its sources.

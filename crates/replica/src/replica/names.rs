@@ -1,28 +1,31 @@
 //! The job's changes of directories. The kernel has checked types and permissions, as far as the shown attributes tell them.
 
-use serde_bytes::ByteBuf;
+use serde_bytes::{ByteBuf, Bytes};
 
-use super::{Answer, NO_DEVICE, Refusal, Replica, Stat, check};
-use crate::attr::{Attr, Denied, Kind, Ownership, Time, Xattrs};
+use super::attempts::{AtHome, Caller};
+use super::{Answer, Refusal, Replica, Stat, check};
+use crate::acl;
+use crate::attr::{Attr, Denied, Kind, Ownership, Seal, Time, Xattrs};
 use crate::log::Entry;
-use crate::messages::Change;
+use crate::messages::{Attempt, Change};
 use crate::name::{NodeId, Place};
 use crate::node::{Creation, Edits, Node};
+use crate::volume::Rules;
 
 const STICKY: u16 = 0o1000;
 const SET_GROUP: u16 = 0o2000;
 /// The size that a new directory shows.
 const DIRECTORY_BYTES: u64 = 4096;
+/// Links of a file that every local file system allows: ext2 has the fewest.
+const LINKS_MAX: u32 = 32_000;
 
-/// Returns the directories whose entries a change names.
-fn directories(change: &Change) -> Vec<NodeId> {
-    match change {
-        Change::Create { place, .. }
-        | Change::Link { place, .. }
-        | Change::Remove { place, .. } => vec![place.dir],
-        Change::Rename { from, to, .. } => vec![from.dir, to.dir],
-        _ => Vec::new(),
-    }
+/// The permissions that a call asks for.
+#[derive(Debug, Clone, Copy)]
+pub struct NewMode {
+    /// Its argument.
+    pub mode: u16,
+    /// It counts unless the directory has a default list.
+    pub umask: u16,
 }
 
 impl Replica {
@@ -30,18 +33,39 @@ impl Replica {
     pub fn create(
         &mut self,
         place: &Place,
-        (kind, mode): (Kind, u16),
+        (kind, mode): (Kind, NewMode),
         target: &[u8],
         now: Time,
     ) -> Answer<Stat> {
+        if self.has_asked(|| Caller::Name(place.clone()))? {
+            return self
+                .lookup(place.dir, place.name.as_bytes())?
+                .ok_or(Refusal::Errno(libc::ENOENT));
+        }
         self.check_free(place)?;
-        let id = self.add_node(place.dir, (kind, mode), target, now)?;
-        self.add_name(place, id, now)?;
-        self.refer(id)
+        let node = self.add_node(place.dir, (kind, mode), target, now)?;
+        if !matches!(kind, Kind::File | Kind::Directory)
+            && self.volume(place.dir)?.rules == Rules::Unknown
+        {
+            let (place, mode, target) =
+                (place.clone(), self.attr(node)?.mode, target.to_vec().into());
+            return self.attempt(
+                Attempt::Create {
+                    place,
+                    node,
+                    kind,
+                    mode,
+                    target,
+                },
+                now,
+            );
+        }
+        self.name_new_file(place, node, AtHome::Unmade, now)?;
+        self.refer(node)
     }
 
     /// Creates a file without a name, as `O_TMPFILE` does. Home hears of it when it gets one.
-    pub fn create_unnamed(&mut self, dir: NodeId, mode: u16, now: Time) -> Answer<Stat> {
+    pub fn create_unnamed(&mut self, dir: NodeId, mode: NewMode, now: Time) -> Answer<Stat> {
         self.check_writable(dir)?;
         let id = self.add_node(dir, (Kind::File, mode), &[], now)?;
         self.refer(id)
@@ -49,14 +73,33 @@ impl Replica {
 
     /// Gives a file another name.
     pub fn link(&mut self, id: NodeId, place: &Place, now: Time) -> Answer<Stat> {
+        if self.has_asked(|| Caller::Name(place.clone()))? {
+            return self.refer(id);
+        }
         self.check_free(place)?;
         let node = self.node(id)?;
         check(node.attr.mount == self.attr(place.dir)?.mount, libc::EXDEV)?;
         // As Landlock does: the file would gain rights by its new name.
         check(!node.attr.denied.writing, libc::EXDEV)?;
+        check(node.attr.seal == Seal::None, libc::EPERM)?;
         // ESTALE: home has removed it meanwhile.
         check(node.attr.nlink > 0 || node.place.is_none(), libc::ESTALE)?;
-        self.add_name(place, id, now)?;
+        if let Some(from) = &node.place
+            && (self.may_cross(from.dir, place.dir)?
+                || node.attr.nlink >= LINKS_MAX
+                // fs.protected_hardlinks may be set.
+                || node.attr.ownership != Ownership::Own
+                || self.volume(id)?.rules == Rules::Unknown)
+        {
+            return self.attempt(
+                Attempt::Link {
+                    place: place.clone(),
+                    node: id,
+                },
+                now,
+            );
+        }
+        self.add_name(place, id, AtHome::Unmade, now)?;
         self.refer(id)
     }
 
@@ -74,7 +117,6 @@ impl Replica {
                     place: place.clone(),
                     file,
                 },
-                &[place],
             )?;
         }
         self.log_times(place.dir)
@@ -82,6 +124,9 @@ impl Replica {
 
     /// Renames a file, with the `flags` of renameat2(2).
     pub fn rename(&mut self, from: &Place, to: &Place, flags: u32, now: Time) -> Answer<()> {
+        if self.has_asked(|| Caller::Name(to.clone()))? {
+            return Ok(());
+        }
         check(
             flags & !(libc::RENAME_NOREPLACE | libc::RENAME_EXCHANGE) == 0,
             libc::EINVAL,
@@ -106,6 +151,49 @@ impl Replica {
                 }
             }
         }
+        let moved = [id].into_iter().chain(other.filter(|_| is_exchange));
+        let is_unforeseeable = match self.volume(id)?.rules {
+            Rules::Local => false,
+            // Only a directory that a job has made is known to have no part in a lower layer.
+            Rules::Overlay => moved
+                .clone()
+                .any(|id| id < NodeId::FIRST_OF_HOST && self.directory(id).is_ok()),
+            Rules::Network | Rules::Unknown => is_exchange,
+        };
+        if is_unforeseeable || self.may_cross(from.dir, to.dir)? {
+            let (from, to) = (from.clone(), to.clone());
+            let replaced = other.map(|other| self.seen(other)).transpose()?;
+            return self.attempt(
+                Attempt::Rename {
+                    from,
+                    to,
+                    node: id,
+                    replaced,
+                    is_exchange,
+                },
+                now,
+            );
+        }
+        self.move_name((from, to), is_exchange, AtHome::Unmade, now)
+    }
+
+    /// Whether two directories of one mount have different devices, as subvolumes of btrfs have.
+    fn may_cross(&self, from: NodeId, to: NodeId) -> Answer<bool> {
+        // The file's last directory may be gone.
+        Ok(self.attr(from).map(|from| from.device) != Ok(self.attr(to)?.device))
+    }
+
+    pub(super) fn move_name(
+        &mut self,
+        (from, to): (&Place, &Place),
+        is_exchange: bool,
+        at_home: AtHome,
+        now: Time,
+    ) -> Answer<()> {
+        let id = self
+            .find(from.dir, from.name.as_bytes())?
+            .ok_or(Refusal::Errno(libc::ENOENT))?;
+        let other = self.find(to.dir, to.name.as_bytes())?;
         let replaced = other.map(|other| self.seen(other)).transpose()?;
         self.change_entry(to, Some(id), now)?;
         self.change_entry(from, other.filter(|_| is_exchange), now)?;
@@ -118,7 +206,9 @@ impl Replica {
             replaced,
             is_exchange,
         };
-        self.log_change(id, change, &[from, to])?;
+        if at_home == AtHome::Unmade {
+            self.log_change(id, change)?;
+        }
         if let Some(other) = other {
             if !is_exchange {
                 self.drop_link(other, now)?;
@@ -136,10 +226,17 @@ impl Replica {
 
     pub(super) fn check_writable(&self, id: NodeId) -> Answer<()> {
         check(!self.volume(id)?.is_read_only, libc::EROFS)?;
+        check(self.attr(id)?.seal != Seal::Immutable, libc::EPERM)?;
         match self.attr(id)?.denied.writing {
             true => Err(Refusal::Denied(id)),
             false => Ok(()),
         }
+    }
+
+    /// The same for a change that takes something away.
+    pub(super) fn check_unsealed(&self, id: NodeId) -> Answer<()> {
+        self.check_writable(id)?;
+        check(self.attr(id)?.seal == Seal::None, libc::EPERM)
     }
 
     fn check_free(&self, place: &Place) -> Answer<()> {
@@ -156,8 +253,9 @@ impl Replica {
         let id = self
             .find(place.dir, place.name.as_bytes())?
             .ok_or(Refusal::Errno(libc::ENOENT))?;
-        self.check_writable(place.dir)?;
+        self.check_unsealed(place.dir)?;
         let (dir, file) = (self.attr(place.dir)?, self.attr(id)?);
+        check(file.seal == Seal::None, libc::EPERM)?;
         let is_own = |attr: &Attr| attr.ownership == Ownership::Own;
         check(
             dir.mode & STICKY == 0 || is_own(dir) || is_own(file),
@@ -180,7 +278,7 @@ impl Replica {
     fn add_node(
         &mut self,
         dir: NodeId,
-        (kind, mode): (Kind, u16),
+        (kind, NewMode { mode, umask }): (Kind, NewMode),
         target: &[u8],
         now: Time,
     ) -> Answer<NodeId> {
@@ -191,6 +289,17 @@ impl Replica {
         } else {
             target.len() as u64
         };
+        let inherited = parent
+            .xattrs
+            .get(Bytes::new(acl::DEFAULT))
+            .filter(|_| kind != Kind::Symlink);
+        let mode = mode & inherited.map_or(!umask, |list| !0o777 | acl::mode_of(list));
+        let mut xattrs = Xattrs::new();
+        if let Some(mut list) = inherited.cloned() {
+            xattrs.extend(is_directory.then(|| (acl::DEFAULT.to_vec().into(), list.clone())));
+            acl::set_mode(&mut list, mode);
+            xattrs.extend((!acl::is_trivial(&list)).then(|| (acl::ACCESS.to_vec().into(), list)));
+        }
         let attr = Attr {
             kind,
             mode: mode
@@ -201,8 +310,11 @@ impl Replica {
                 },
             ownership: Ownership::Own,
             denied: Denied::default(),
+            seal: Seal::None,
+            is_private: false,
             mount: parent.mount,
-            device: NO_DEVICE,
+            token: 0,
+            device: parent.device,
             ino: id.0,
             nlink: 0,
             size,
@@ -210,10 +322,12 @@ impl Replica {
             atime: now,
             mtime: now,
             ctime: now,
+            born: parent.born.and(Some(now)),
             target: ByteBuf::from(target),
-            xattrs: Xattrs::new(),
+            xattrs,
         };
         let mut node = Node::new(attr, 0);
+        node.has_own_ino = true;
         node.directory
             .iter_mut()
             .for_each(|directory| directory.complete());
@@ -226,54 +340,87 @@ impl Replica {
         Ok(id)
     }
 
-    fn add_name(&mut self, place: &Place, id: NodeId, now: Time) -> Answer<()> {
+    /// Gives a new file its first name. Home's kernel lets it inherit the same lists as the replica has.
+    pub(super) fn name_new_file(
+        &mut self,
+        place: &Place,
+        id: NodeId,
+        at_home: AtHome,
+        now: Time,
+    ) -> Answer<()> {
         let node = self.edit(id, now)?;
-        let (is_first, kind, mode) = (node.attr.nlink == 0, node.attr.kind, node.attr.mode);
-        node.attr.nlink += if kind == Kind::Directory { 2 } else { 1 };
-        let (target, xattrs, size) = (
-            node.attr.target.clone(),
-            node.attr.xattrs.clone(),
-            node.attr.size,
-        );
-        if is_first {
-            node.edit().droppable = Some(Vec::new());
-        }
+        node.attr.nlink = if node.directory.is_some() { 2 } else { 1 };
+        let (kind, mode, target) = (node.attr.kind, node.attr.mode, node.attr.target.clone());
+        node.edit().is_being_written = kind == Kind::File;
+        node.edit().droppable = (at_home == AtHome::Unmade).then(Vec::new);
         self.change_entry(place, Some(id), now)?;
-        let change = match is_first {
-            true => Change::Create {
-                place: place.clone(),
-                node: id,
-                kind,
-                mode,
-                target,
-                locks: Vec::new(),
-                joins: false,
-            },
-            false => Change::Link {
-                place: place.clone(),
-                node: id,
-            },
-        };
-        self.log_change(id, change, &[place])?;
-        if is_first {
-            self.node_mut(id)?.edit().creation = Creation::Logged(self.log.head);
-            for (name, value) in xattrs {
+        self.node_mut(id)?.edit().creation = match at_home {
+            AtHome::Made => Creation::ByHome,
+            AtHome::Unmade => {
+                let (place, locks) = (place.clone(), Vec::new());
                 self.log_change(
                     id,
-                    Change::Xattr {
+                    Change::Create {
+                        place,
                         node: id,
-                        name,
-                        value: Some(value),
+                        kind,
+                        mode,
+                        target,
+                        locks,
+                        joins: false,
                     },
-                    &[],
                 )?;
+                Creation::Logged(self.log.head)
             }
-            if kind == Kind::File && size > 0 {
-                self.log_data(id)?;
-            }
-            self.log_times(id)?;
+        };
+        self.log_times(id)?;
+        self.log_times(place.dir)
+    }
+
+    pub(super) fn add_name(
+        &mut self,
+        place: &Place,
+        id: NodeId,
+        at_home: AtHome,
+        now: Time,
+    ) -> Answer<()> {
+        let attr = &mut self.edit(id, now)?.attr;
+        if attr.nlink == 0 && at_home == AtHome::Unmade {
+            return self.name_unnamed(place, id, now);
+        }
+        attr.nlink += 1;
+        self.change_entry(place, Some(id), now)?;
+        if at_home == AtHome::Unmade {
+            self.log_change(
+                id,
+                Change::Link {
+                    place: place.clone(),
+                    node: id,
+                },
+            )?;
         }
         self.log_times(place.dir)
+    }
+
+    /// Logs all that has happened to a file while it had no name.
+    fn name_unnamed(&mut self, place: &Place, id: NodeId, now: Time) -> Answer<()> {
+        self.name_new_file(place, id, AtHome::Unmade, now)?;
+        let attr = self.attr(id)?;
+        let size = attr.size;
+        for (name, value) in attr.xattrs.clone() {
+            self.log_change(
+                id,
+                Change::Xattr {
+                    node: id,
+                    name,
+                    value: Some(value),
+                },
+            )?;
+        }
+        if size > 0 {
+            self.log_data(id)?;
+        }
+        self.log_times(id)
     }
 
     /// Changes an entry, and the attributes of its directory.
@@ -307,19 +454,14 @@ impl Replica {
         Ok(())
     }
 
-    /// Logs a change of file `id`, and of these `places`.
-    pub(super) fn log_change(
-        &mut self,
-        id: NodeId,
-        change: Change,
-        places: &[&Place],
-    ) -> Answer<()> {
-        for dir in directories(&change) {
-            self.node_mut(dir)?.edit().references += 1;
+    /// Logs a change of file `id`.
+    pub(super) fn log_change(&mut self, id: NodeId, change: Change) -> Answer<()> {
+        let seq = self.log.head + 1;
+        for place in change.places() {
+            self.node_mut(place.dir)?.edit().references += 1;
+            self.pending_names.insert(place.clone(), seq);
         }
-        let seq = self.log.push(Entry::Change(change));
-        self.pending_names
-            .extend(places.iter().map(|place| ((*place).clone(), seq)));
+        self.log.push(Entry::Change(change));
         let node = self.node_mut(id)?;
         node.changed = seq;
         node.edit()
@@ -354,8 +496,8 @@ impl Replica {
         node.changed = 0;
         for seq in all {
             if let Some(Entry::Change(change)) = self.log.entries.remove(&seq) {
-                for dir in directories(&change) {
-                    if let Some(dir) = self.nodes.get_mut(&dir) {
+                for place in change.places() {
+                    if let Some(dir) = self.nodes.get_mut(&place.dir) {
                         dir.edit().references -= 1;
                     }
                 }

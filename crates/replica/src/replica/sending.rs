@@ -3,7 +3,7 @@
 use super::{Answer, Replica};
 use crate::attr::Kind;
 use crate::log::{Batch, Entry, Step};
-use crate::messages::{Change, Seq};
+use crate::messages::{Attempt, Change, Seq};
 use crate::name::NodeId;
 
 impl Replica {
@@ -163,14 +163,24 @@ impl Replica {
                 && edits.content.has_only_appends()
                 && locks.is_empty();
         }
+        // The replica has not made an attempt's change, so the file still has that link.
+        let links_left = u32::from(matches!(change, Change::Attempt(..)));
         if let Change::Remove { file, .. }
         | Change::Rename {
             replaced: Some(file),
             is_exchange: false,
             ..
-        } = &change
+        }
+        | Change::Attempt(
+            _,
+            Attempt::Rename {
+                replaced: Some(file),
+                is_exchange: false,
+                ..
+            },
+        ) = &change
             && let Some(node) = self.nodes.get_mut(&file.node)
-            && node.attr.nlink == 0
+            && node.attr.nlink == links_left
             && node.lookups > 0
             && node.needs_home()
         {
@@ -195,6 +205,7 @@ impl Replica {
         if let (Ok(file), Some(node)) = (self.seen(id), self.nodes.get_mut(&id)) {
             let atime = std::mem::take(&mut node.edit().has_new_atime).then_some(node.attr.atime);
             let mtime = node.attr.mtime;
+            node.edit().is_being_written = false;
             self.log
                 .steps
                 .push_back(Step::Change(Change::Times { file, atime, mtime }));

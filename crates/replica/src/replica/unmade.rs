@@ -6,14 +6,14 @@ use std::path::PathBuf;
 
 use foldhash::HashMap;
 
-use super::{NO_DEVICE, Replica};
+use super::Replica;
 use crate::attr::{Kind, Time};
 use crate::content::{Extent, SpoolId};
 use crate::log::{Entry, Step};
 use crate::messages::Change;
 use crate::name::{NodeId, Place};
 use crate::node::{Creation, Node};
-use crate::salvage::{Departure, Marks, Origin, Outcome, Salvage};
+use crate::salvage::{Departure, IN_TRANSIT, Marks, Origin, Outcome, Salvage};
 
 /// Most directories that are looked at for the possible paths of one file. Each rename of a directory above it adds some.
 const STEPS_MAX: usize = 4096;
@@ -25,6 +25,8 @@ pub enum Unmade {
     Failed,
     /// Also those that it has not confirmed.
     Unconfirmed,
+    /// The same while the jobs go on. A later salvage recognises the files of this one at home.
+    Interim,
 }
 
 /// What those changes say about one file.
@@ -43,22 +45,28 @@ struct Survey<'a> {
 }
 
 fn ino_at_home(node: &Node) -> Option<u64> {
-    let of_home = (node.attr.device != NO_DEVICE).then_some(node.attr.ino);
+    let of_home = (!node.has_own_ino).then_some(node.attr.ino);
     (node.edits.as_ref().and_then(|edits| edits.ino_at_home)).or(of_home)
 }
 
 impl Replica {
-    /// Returns the changes that are `unmade`.
-    pub fn salvage(&self, unmade: Unmade) -> Salvage {
-        let survey = Survey::of(self, |id| {
-            unmade == Unmade::Unconfirmed || self.has_failed(id)
-        });
+    /// Returns the changes that are `unmade`. The `incomplete` files are dated back in them.
+    pub fn salvage(&mut self, unmade: Unmade, incomplete: &[NodeId]) -> Salvage {
+        let incomplete = BTreeSet::from_iter(incomplete);
+        let survey = Survey::of(self, |id| unmade != Unmade::Failed || self.has_failed(id));
         let files = survey.files.iter();
         let files = files.filter_map(|(id, file)| Some((*id, self.nodes.get(id)?, file)));
         let mut salvage = Salvage::default();
         for (id, node, file) in files {
-            let outcome = survey.outcome(id, node, file);
-            (salvage.departures).extend(survey.departure(node, file, outcome.is_some()));
+            let mut outcome = survey.outcome(id, node, file);
+            if let Some((outcome, _)) = outcome.as_mut().filter(|_| incomplete.contains(&id)) {
+                outcome.mtime = Time::DATED_BACK;
+            }
+            let departure = survey.departure(node, file, outcome.is_some());
+            match self.is_cleaned_up(node, file) {
+                true => salvage.cleanup.extend(departure),
+                false => salvage.departures.extend(departure),
+            }
             salvage.outcomes.extend(outcome);
         }
         salvage.outcomes.sort_by_cached_key(|(outcome, _)| {
@@ -67,7 +75,33 @@ impl Replica {
                 PathBuf::from(&outcome.paths[0]),
             )
         });
+        if unmade == Unmade::Interim {
+            self.note_saved();
+        }
         salvage
+    }
+
+    fn note_saved(&mut self) {
+        for node in self.nodes.values_mut() {
+            let mtime = node.attr.mtime;
+            let saved = node.edits.as_mut().map(|edits| &mut edits.mtimes_saved);
+            saved
+                .filter(|saved| !saved.contains(&mtime))
+                .into_iter()
+                .for_each(|saved| saved.push(mtime));
+        }
+    }
+
+    /// Whether a present job has written a file, and has removed it after the hangup.
+    fn is_cleaned_up(&self, node: &Node, file: &Touched) -> bool {
+        let is_free = |place: &Place| self.find(place.dir, place.name.as_bytes()) == Ok(None);
+        let is_written = node
+            .edits
+            .as_ref()
+            .is_some_and(|edits| edits.written > self.jobs_began);
+        (node.attr.nlink == 0 && (is_written || node.has_own_ino && node.attr.kind == Kind::File))
+            && self.hung_up.is_some_and(|head| node.changed > head)
+            && file.former.iter().all(is_free)
     }
 
     fn unconfirmed_changes(&self) -> impl Iterator<Item = &Change> {
@@ -121,6 +155,10 @@ impl<'a> Survey<'a> {
     /// Whether home may have a file.
     fn is_sent(&self, node: &Node) -> bool {
         match node.edits.as_ref().map(|edits| edits.creation) {
+            // Home could not make it.
+            Some(Creation::Logged(seq)) if seq <= self.replica.log.applied => {
+                ino_at_home(node).is_some()
+            }
             Some(Creation::Logged(seq)) => !self.replica.log.entries.contains_key(&seq),
             creation => creation != Some(Creation::Unlogged),
         }
@@ -205,8 +243,16 @@ impl<'a> Survey<'a> {
         let last = node.place.iter();
         let last = last.filter(|last| node.names == 0 && !file.former.contains(last));
         let paths = file.names.iter().chain(last);
-        let paths = BTreeSet::from_iter(paths.map(|place| self.replica.path_at(place)));
-        paths.first()?;
+        let mut paths = BTreeSet::from_iter(paths.map(|place| self.replica.path_at(place)));
+        if paths.is_empty() {
+            let is_written = node.edits.as_ref().is_some_and(|edits| edits.written > 0);
+            let place = node
+                .place
+                .as_ref()
+                .filter(|_| is_written || file.has_new_attributes)?;
+            let name = format!("{IN_TRANSIT}{}", ino_at_home(node)?);
+            paths.insert(PathBuf::from(self.shelter(place)).join(name));
+        }
         let extents = self.replica.read(id, 0..attr.size).ok();
         let extents = extents.filter(|_| attr.kind == Kind::File);
         let parts = extents.into_iter().flatten().map(|extent| match extent {
@@ -242,7 +288,12 @@ fn marks(node: &Node, file: &Touched) -> Marks {
     let mtimes = confirmed
         .into_iter()
         .flatten()
-        .chain(file.mtimes.iter().copied());
+        .chain(file.mtimes.iter().copied())
+        .chain(
+            node.edits
+                .iter()
+                .flat_map(|edits| edits.mtimes_saved.iter().copied()),
+        );
     Marks {
         kind: node.attr.kind,
         target: node.attr.target.clone(),

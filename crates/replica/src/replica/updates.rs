@@ -39,6 +39,11 @@ impl Replica {
                 node.into_iter()
                     .for_each(|node| node.edit().ino_at_home = Some(ino));
             }
+            Update::Spared(id, mtime) => {
+                let node = self.nodes.get_mut(&id);
+                node.into_iter()
+                    .for_each(|node| node.edit().mtime_at_home = Some(mtime));
+            }
             Update::Failed(id) => self
                 .failed
                 .extend(self.nodes.contains_key(&id).then_some(id)),
@@ -48,8 +53,9 @@ impl Replica {
                     self.ask_again(Change::RefreshFile(id));
                 }
             }
-            Update::Volume(mount, volume) => _ = self.volumes.insert(mount, volume),
-            Update::Unlisted(..) => {}
+            Update::Volume(mount, volume) => self.update_volume(mount, volume),
+            Update::Attempted(seq, verdict) => self.conclude_attempt(seq, verdict),
+            Update::Unlisted(..) | Update::Mounts(_) => {}
         }
     }
 
@@ -60,13 +66,15 @@ impl Replica {
 
     /// Shows home's inode numbers and times for the files that jobs have changed. No job may be running: git would take its files for changed.
     pub fn adopt(&mut self) {
+        self.jobs_began = self.log.head;
         for (id, attr) in std::mem::take(&mut self.settled) {
             self.note_device(attr.device);
             if let Some(node) = self.nodes.get_mut(&id) {
                 node.edit();
-                node.attr = attr;
+                (node.attr, node.has_own_ino) = (attr, false);
                 self.effects
                     .extend((node.lookups > 0).then_some(Effect::StaleAttr(id)));
+                self.note_shown(id);
             }
         }
     }
@@ -141,9 +149,13 @@ impl Replica {
                 None => Effect::StaleContent(id),
             }));
         let device = attr.device;
-        (node.attr, node.epoch) = (attr, epoch);
+        (node.attr, node.epoch, node.has_own_ino) = (attr, epoch, false);
+        let is_shown = node.lookups > 0;
         self.settled.remove(&id);
         self.note_device(device);
+        if is_shown {
+            self.note_shown(id);
+        }
     }
 
     /// Treats a file as deleted. Whoever has it open goes on using it.
@@ -203,7 +215,7 @@ impl Replica {
             && !node.is_pending(applied)
             && node.attr.kind == attr.kind
         {
-            node.edit().settled = Some(attr.version());
+            (node.edit().settled, node.edit().is_private) = (Some(attr.version()), attr.is_private);
             // Home has the content of an unfinished file, but not its times.
             self.settled
                 .extend((!self.unfinished.contains(&id)).then_some((id, attr)));
@@ -216,7 +228,7 @@ impl Replica {
             node.attr.nlink = 1;
             // The file is known, so neither call fails.
             let _ = self.log_data(id).and(self.log_times(id));
-            self.refresh = self.log.head;
         }
+        self.ask_again(Change::Resent(id));
     }
 }

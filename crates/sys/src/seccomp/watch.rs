@@ -7,6 +7,9 @@ use super::{
     AUDIT_ARCH_X86_64, FIRST_ARGUMENT, JUMP_EQUAL, JUMP_NOT_LESS, LOAD, RETURN, X32_BIT, op,
 };
 
+const AND: u16 = 0x54;
+const AUDIT_ARCH_I386: u32 = 0x4000_0003;
+
 /// What to say if the kernel refuses a listener with `EBUSY`.
 const INHERITED_LISTENER: &str = "this login has a seccomp filter with a listener, and Linux allows no second one; \
     WSL2 adds that filter for networkingMode=mirrored: set networkingMode=nat in .wslconfig, and run `wsl --shutdown`";
@@ -18,7 +21,7 @@ const INHERITED_LISTENER: &str = "this login has a seccomp filter with a listene
 pub(crate) fn check_listener_is_free() -> Result<(), String> {
     let is_free = || {
         let installed = nix::sys::prctl::set_no_new_privs()
-            .map(|()| install_with(std::iter::empty(), libc::SECCOMP_RET_ALLOW, 0));
+            .map(|()| install_with([&[], &[]], libc::SECCOMP_RET_ALLOW, 0));
         !matches!(installed, Ok(Err(error)) if error.kind() == io::ErrorKind::ResourceBusy)
     };
     match crate::confinement::filters() == 0 || crate::process::succeeds_apart(is_free) {
@@ -36,6 +39,24 @@ pub enum When {
     Is(u32, u32),
     /// An argument has another value than this.
     IsNot(u32, u32),
+    /// In each of two arguments, the bits of a mask have a value.
+    Masked([(u32, u32, u32); 2]),
+}
+
+impl When {
+    /// Whether a call with these arguments is notified.
+    #[must_use]
+    pub fn holds(self, args: &[u64; 6]) -> bool {
+        let argument = |index: u32| args[index as usize] as u32;
+        match self {
+            When::Always => true,
+            When::Is(index, value) => argument(index) == value,
+            When::IsNot(index, value) => argument(index) != value,
+            When::Masked(tests) => tests
+                .iter()
+                .all(|(index, mask, value)| argument(*index) & mask == *value),
+        }
+    }
 }
 
 /// Installs the filter, which also notifies all calls by another ABI. Returns the descriptor for its listener.
@@ -43,9 +64,9 @@ pub enum When {
 /// # Errors
 /// An inherited filter has a listener. `EACCES`: no_new_privs is not set.
 pub fn install(calls: impl Iterator<Item = (i64, When)>) -> io::Result<OwnedFd> {
-    let calls = calls.map(|(nr, when)| (nr, when, Action::Notify));
+    let rows = Vec::from_iter(calls.map(|(nr, when)| (nr, when, Action::Notify)));
     install_with(
-        calls,
+        [&rows, &[]],
         libc::SECCOMP_RET_USER_NOTIF,
         libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV,
     )
@@ -60,34 +81,30 @@ pub enum Action {
     Fail(i32),
 }
 
-/// Installs a filter that allows all calls by another ABI. Without [`has_wait_killable`](crate::features::has_wait_killable) a signal
-/// interrupts a notified call.
+/// A call's number, and what becomes of the call when.
+pub type Row = (i64, When, Action);
+
+/// Installs a filter with rows for `native` calls, and rows for those of `i386`. It allows all other calls. Without
+/// [`has_wait_killable`](crate::features::has_wait_killable) a signal interrupts a notified call.
 ///
 /// # Errors
 /// As of [`install`].
-pub fn install_native(calls: impl Iterator<Item = (i64, When, Action)>) -> io::Result<OwnedFd> {
+pub fn install_rows(native: &[Row], i386: &[Row]) -> io::Result<OwnedFd> {
     let wait = match crate::features::has_wait_killable() {
         true => libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV,
         false => 0,
     };
-    install_with(calls, libc::SECCOMP_RET_ALLOW, wait)
+    install_with([native, i386], libc::SECCOMP_RET_ALLOW, wait)
 }
 
-fn install_with(
-    calls: impl Iterator<Item = (i64, When, Action)>,
-    for_other_abi: u32,
-    flags: libc::c_ulong,
-) -> io::Result<OwnedFd> {
-    let number = || op(LOAD, 0, 0, 0);
-    let mut all = vec![
-        op(LOAD, 0, 0, 4),
-        op(JUMP_EQUAL, 1, 0, AUDIT_ARCH_X86_64),
-        op(RETURN, 0, 0, for_other_abi),
-        number(),
-        op(JUMP_NOT_LESS, 0, 1, X32_BIT),
-        op(RETURN, 0, 0, for_other_abi),
-    ];
-    for (nr, when, action) in calls {
+fn load_number() -> seccompiler::sock_filter {
+    op(LOAD, 0, 0, 0)
+}
+
+/// Returns the instructions for these `rows`. They expect the call's number in the accumulator, and leave it there.
+fn compile(rows: &[Row]) -> Vec<seccompiler::sock_filter> {
+    let mut all = Vec::new();
+    for &(nr, when, action) in rows {
         let action = match action {
             Action::Notify => libc::SECCOMP_RET_USER_NOTIF,
             Action::Fail(errno) => libc::SECCOMP_RET_ERRNO | errno as u32,
@@ -96,6 +113,19 @@ fn install_with(
         let (index, test) = match when {
             When::Always => {
                 all.extend([op(JUMP_EQUAL, 0, 1, nr as u32), action]);
+                continue;
+            }
+            When::Masked(tests) => {
+                all.push(op(JUMP_EQUAL, 0, 8, nr as u32));
+                for ((index, mask, value), skipped) in tests.into_iter().zip([4, 1]) {
+                    let argument = op(LOAD, 0, 0, FIRST_ARGUMENT + 8 * index);
+                    all.extend([
+                        argument,
+                        op(AND, 0, 0, mask),
+                        op(JUMP_EQUAL, 0, skipped, value),
+                    ]);
+                }
+                all.extend([action, load_number()]);
                 continue;
             }
             When::Is(index, value) => (index, op(JUMP_EQUAL, 0, 1, value)),
@@ -107,9 +137,33 @@ fn install_with(
             argument,
             test,
             action,
-            number(),
+            load_number(),
         ]);
     }
+    all
+}
+
+fn install_with(
+    [native, i386]: [&[Row]; 2],
+    for_other_abi: u32,
+    flags: libc::c_ulong,
+) -> io::Result<OwnedFd> {
+    let i386 = compile(i386);
+    let skipped = |more: usize| u8::try_from(i386.len() + more).map_err(io::Error::other);
+    let mut all = vec![
+        op(LOAD, 0, 0, 4),
+        op(JUMP_EQUAL, skipped(3)?, 0, AUDIT_ARCH_X86_64),
+        op(JUMP_EQUAL, 0, skipped(1)?, AUDIT_ARCH_I386),
+        load_number(),
+    ];
+    all.extend(i386);
+    all.extend([
+        op(RETURN, 0, 0, for_other_abi),
+        load_number(),
+        op(JUMP_NOT_LESS, 0, 1, X32_BIT),
+        op(RETURN, 0, 0, for_other_abi),
+    ]);
+    all.extend(compile(native));
     all.push(op(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW));
     let program = libc::sock_fprog {
         len: u16::try_from(all.len()).map_err(io::Error::other)?,

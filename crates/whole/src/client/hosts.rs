@@ -20,7 +20,7 @@ use super::Options;
 use crate::deputy::{DEPUTY, Setup, Way};
 use crate::local;
 use crate::requests::{self, Request};
-use crate::view::View;
+use crate::view::{self, View};
 
 /// Most containers on one host that later jobs can find, each with another view of the files.
 const NAMES: u32 = 8;
@@ -229,7 +229,11 @@ fn join(name: &str) -> Option<UnixStream> {
     local::receive::<View>(&deputy)
         .ok()?
         .0
-        .is_like(&View::own())
+        .is_like(&View::own(
+            view::open_shared_memory()
+                .as_ref()
+                .and_then(view::device_of),
+        ))
         .then_some(deputy)
 }
 

@@ -99,6 +99,7 @@ impl Inheritance {
                 .map(Terminal::describe)
                 .transpose()
                 .context("examine the terminal")?,
+            terminals: super::terminal::numbers(),
             jobs: options.jobs,
         };
         leave_jobserver(&mut spec);

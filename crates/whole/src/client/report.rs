@@ -49,11 +49,11 @@ pub(super) fn start(options: &Options, started: &Started) {
     say(&Vec::from_iter(
         earlier.map(|line| format!("of an earlier job: {line}")),
     ));
-    if started.has_saved && options.task == Task::Command && !options.is_quiet {
-        let advice = &started.how_to_fetch;
-        say(&[format!(
-            "changes of an earlier job are missing here: {advice}"
-        )]);
+    if !started.saved.is_empty() && options.task == Task::Command && !options.is_quiet {
+        say(&Vec::from_iter(
+            started.saved.iter().map(ToString::to_string),
+        ));
+        say(std::slice::from_ref(&started.how_to_fetch));
     }
     if options.verbose > 0 {
         let container = if started.earlier_jobs == 0 {

@@ -52,6 +52,21 @@ fn open(path: &str) -> io::Result<File> {
         .open(path)
 }
 
+/// Returns the numbers of the user's pseudoterminals.
+pub(super) fn numbers() -> Vec<u32> {
+    let all = std::fs::read_dir("/dev/pts")
+        .into_iter()
+        .flatten()
+        .flatten();
+    let own = all.filter(|entry| {
+        entry
+            .metadata()
+            .is_ok_and(|meta| meta.uid() == sys::process::ids().uid)
+    });
+    own.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .collect()
+}
+
 impl Terminal {
     /// Opens the controlling terminal, or else the first one among the `inherited` files.
     pub(super) fn find<'a>(
@@ -86,6 +101,7 @@ impl Terminal {
             modes: terminal::modes(&self.file)?,
             size: terminal::size(&self.file)?,
             is_controlling: self.is_controlling,
+            number: terminal::number(&self.file),
         })
     }
 

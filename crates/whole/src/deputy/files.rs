@@ -4,26 +4,30 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use confine::grants::Index;
 use nix::poll::PollFlags;
 use protocol::{LaneError, Receiver, Sender};
-use replica::{NodeId, Request};
+use replica::{NodeId, Request, Update};
+use rustix::io::Errno;
 use sys::thread::lock;
 
 use super::{Deputy, Setup, libraries};
 use crate::journal::Journal;
 use crate::mirror::Mirror;
 use crate::threads;
-use crate::wire::{self, Batch, ToHost, Welcome};
+use crate::wire::{self, Batch, Chunk, ToHost, Welcome};
 
 /// Most bytes that wait for the link before another request is answered, and before a listing is sent that nobody has asked for.
 pub(super) const QUEUED_BYTES_MAX: usize = 4 << 20;
 const PREFETCHED_BYTES_MAX: usize = 256 << 10;
 /// Home's changes are gathered for this long.
 const GATHER: Duration = Duration::from_millis(25);
+/// Changes that inotify misses are looked for after this time, or after so many times as long as the last search took.
+const PATROL_EVERY: Duration = Duration::from_secs(1);
+const PATROL_PART: u32 = 50;
 /// How long the control lane is read after the log's lane has closed. The ends of jobs and their last output may still be on it.
 const LAST_MESSAGES_WITHIN: Duration = Duration::from_secs(60);
 /// Most process ids that the host is told.
@@ -54,11 +58,23 @@ pub(super) fn begin(
     Ok((mirror, welcome))
 }
 
+/// Whether a process could need home's files. Call it under the mirror's lock, under which jobs start.
+fn is_in_use(deputy: &Deputy) -> bool {
+    lock(&deputy.state).has_processes()
+}
+
 /// An error says why the host is given up.
 pub(super) fn answer(deputy: &Deputy, request: Request) -> Result<(), String> {
     deputy.host.drain_to(QUEUED_BYTES_MAX);
     let excess = deputy.with_mirror(|mirror| {
-        mirror.answer(&request);
+        // The container's init looks its mount points up.
+        match is_in_use(deputy) || request.dir() == NodeId::ROOT {
+            true => mirror.answer(&request),
+            false => deputy.host.send(&ToHost::Update(Update::Unlisted(
+                request.dir(),
+                libc::EACCES,
+            ))),
+        }
         mirror.excess()
     });
     deputy.host.send(&ToHost::Answered(request));
@@ -67,17 +83,21 @@ pub(super) fn answer(deputy: &Deputy, request: Request) -> Result<(), String> {
 
 pub(super) fn send_chunk(deputy: &Deputy, node: NodeId, index: u64, is_awaited: bool) {
     deputy.host.drain_to(QUEUED_BYTES_MAX);
-    let send = |data: rustix::io::Result<Vec<u8>>| {
-        let is_program = index == 0 && data.as_ref().is_ok_and(|data| libraries::is_program(data));
-        let data = data.map(Into::into).map_err(|errno| errno.raw_os_error());
-        deputy.host.send(&ToHost::Chunk { node, index, data });
+    let send = |chunk: rustix::io::Result<Chunk>| {
+        let is_program = index == 0
+            && chunk
+                .as_ref()
+                .is_ok_and(|chunk| libraries::is_program(&chunk.data));
+        let chunk = chunk.map_err(|errno| errno.raw_os_error());
+        deputy.host.send(&ToHost::Chunk { node, index, chunk });
         is_program
     };
     let read = |mirror: &mut Mirror| {
+        is_in_use(deputy).then_some(()).ok_or(Errno::ACCESS)?;
         if is_awaited && index == 0 {
             mirror.plan_prefetch(node);
         }
-        mirror.read_chunk(node, index)
+        mirror.fetch(node, index, is_awaited)
     };
     if deputy.with_mirror_then(read, send) && is_awaited {
         announce_libraries(deputy, node);
@@ -96,7 +116,7 @@ fn announce_libraries(deputy: &Deputy, program: NodeId) {
 
 /// Sends a listing that the host is likely to need. Returns `false` if there is none.
 pub(super) fn prefetch(deputy: &Deputy) -> bool {
-    let has_sent = deputy.with_mirror(Mirror::prefetch);
+    let has_sent = deputy.with_mirror(|mirror| is_in_use(deputy) && mirror.prefetch());
     if has_sent {
         deputy.host.drain_to(PREFETCHED_BYTES_MAX);
     }
@@ -117,9 +137,12 @@ pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, 
         };
         for Batch { changes, reached } in batches {
             deputy.host.drain_to(4 * QUEUED_BYTES_MAX);
-            let (problems, excess) = deputy.with_mirror(|mirror| {
-                mirror.apply(changes, reached);
-                (mirror.take_problems(), mirror.excess())
+            let (reached, problems, excess) = deputy.with_mirror(|mirror| {
+                (
+                    mirror.apply(changes, reached),
+                    mirror.take_problems(),
+                    mirror.excess(),
+                )
             });
             deputy.twins.advance(deputy, reached);
             deputy.change(|state| {
@@ -137,13 +160,25 @@ pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, 
 
 /// Tells the host of home's changes, while it has processes.
 pub(super) fn watch(deputy: &Arc<Deputy>) {
-    let Some(events) = lock(&deputy.mirror).events() else {
-        return;
-    };
+    let events = lock(&deputy.mirror).events();
+    let mut patrol_at = Instant::now() + PATROL_EVERY;
     while deputy.wait(|state| state.has_processes()).lost.is_none() {
-        threads::poll([Some((events.as_fd(), PollFlags::POLLIN))], None);
+        let files = [events
+            .as_ref()
+            .map(|events| (events.as_fd(), PollFlags::POLLIN))];
+        threads::poll(
+            files,
+            Some(patrol_at.saturating_duration_since(Instant::now())),
+        );
         std::thread::sleep(GATHER);
         deputy.host.drain_to(4 * QUEUED_BYTES_MAX);
-        deputy.with_mirror(Mirror::catch_up);
+        deputy.with_mirror(|mirror| match Instant::now() {
+            _ if !is_in_use(deputy) => {}
+            began if began >= patrol_at => {
+                mirror.patrol();
+                patrol_at = Instant::now() + PATROL_EVERY.max(PATROL_PART * began.elapsed());
+            }
+            _ => mirror.catch_up(),
+        });
     }
 }

@@ -25,7 +25,7 @@ pub(super) fn start(journal: &File, directories: &[PathBuf]) -> io::Result<PipeW
         if reader.read_to_end(&mut lines).is_ok_and(|bytes| bytes > 0) {
             untold::leave(&lines);
         }
-        journal::repair(journal);
+        journal::repair(journal, "/".as_ref());
     });
     process::exit_now(0)
 }

@@ -1,5 +1,6 @@
 //! One connection to the deputy: a question of mosctl, or the start of a job.
 
+use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -17,7 +18,7 @@ use crate::job::{Spec, Task};
 use crate::mirror::Mirror;
 use crate::requests::{Description, Reply, Request, Started};
 use crate::stream::{End, Side, Stream};
-use crate::view::View;
+use crate::view::{self, View};
 use crate::wire::{Flow, JobId, StreamId, ToHost};
 use crate::{clock, local};
 
@@ -42,7 +43,7 @@ impl Side for HomeSide {
 
     fn mark(&self) -> Seq {
         if self.is_local {
-            self.deputy.with_mirror(Mirror::catch_up);
+            self.deputy.with_mirror(Mirror::catch_up_fully);
         }
         0
     }
@@ -58,7 +59,11 @@ pub(super) fn serve(deputy: &Arc<Deputy>, socket: UnixStream) -> io::Result<()> 
     loop {
         match local::receive(&socket)? {
             (Request::View, _) => {
-                check_host(deputy).and_then(|()| local::send(&socket, &View::own(), &[]))?
+                check_host(deputy)?;
+                let state = lock(&deputy.state);
+                let shared_memory = state.shared_memory.filter(|_| state.has_processes());
+                drop(state);
+                local::send(&socket, &View::own(shared_memory), &[])?
             }
             (Request::Describe, _) => return local::send(&socket, &describe(deputy), &[]),
             (Request::End, _) => {
@@ -162,7 +167,7 @@ fn start(
     client: &UnixStream,
     spec: Box<Spec>,
     linger: Duration,
-    files: Vec<OwnedFd>,
+    mut files: Vec<OwnedFd>,
 ) -> io::Result<Option<(JobId, Vec<Arc<Stream>>)>> {
     let of_path = spec
         .variable("PATH")
@@ -171,16 +176,30 @@ fn start(
     let likely = of_path
         .chain(spec.variable("HOME").map(PathBuf::from))
         .chain(spec.temporary_directories())
-        .chain([PathBuf::from(&spec.directory)]);
+        .chain([view::SHARED_MEMORY.into(), PathBuf::from(&spec.directory)]);
     let likely = Vec::from_iter(likely.filter(|directory| directory.is_absolute()));
     super::network::announce_addresses(deputy);
     let channels = Vec::from_iter(spec.streams());
     let is_about_saved = spec.task != Task::Command;
+    let shared_memory = (files.len() > channels.len())
+        .then(|| files.pop())
+        .flatten()
+        .map(File::from);
+    let device = shared_memory
+        .as_ref()
+        .and_then(view::device_of)
+        .filter(|_| deputy.setup.confined.is_none());
+    let (directory, umask) = (PathBuf::from(&spec.directory), spec.umask);
     let validate = |mirror: &mut Mirror| {
+        mirror.add_project(&directory, umask);
+        shared_memory
+            .into_iter()
+            .for_each(|directory| mirror.set_shared_memory(directory.into()));
         mirror.validate(is_about_saved || lock(&deputy.state).jobs.is_empty());
         likely
             .iter()
             .for_each(|directory| _ = mirror.list_along(directory));
+        mirror.announce_mounts();
     };
     // Under the mirror's lock, so that the host gets jobs in the order of their ids.
     deputy.with_mirror_then(validate, |()| {
@@ -194,7 +213,7 @@ fn start(
             &Reply::Started(Started {
                 earlier_jobs: state.last_job,
                 problems: state.untold.clone(),
-                has_saved: state.has_saved,
+                saved: state.saved.clone(),
                 ..ready
             }),
             &[deputy.journal.as_fd()],
@@ -225,7 +244,7 @@ fn start(
         );
         state.jobs.insert(id, Job::default());
         state.untold.clear();
-        (state.last_job, state.linger) = (id, linger);
+        (state.last_job, state.linger, state.shared_memory) = (id, linger, device);
         deputy.host.send(&ToHost::Start {
             job: id,
             spec,

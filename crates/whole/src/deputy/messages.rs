@@ -7,6 +7,7 @@ use protocol::Receiver;
 use sys::thread::lock;
 
 use super::{Deputy, files, network};
+use crate::mirror::Mirror;
 use crate::requests::Started;
 use crate::sockets::Endpoint;
 use crate::wire::{self, Flow, Question, StreamId, Ticket, ToHome, ToHost};
@@ -68,6 +69,7 @@ impl Deputy {
                 is_awaited,
             } => files::send_chunk(self, node, index, is_awaited),
             ToHome::Used(used) => lock(&self.mirror).note_used(&used),
+            ToHome::Open(open) => self.with_mirror(|mirror| mirror.hold(&open)),
             ToHome::Stream(id, flow) => self.pass_on(id, flow)?,
             ToHome::Ask(ticket, question) => self.answer(ticket, question),
             ToHome::Network(notice) => self.twins.hear(self, notice),
@@ -88,14 +90,25 @@ impl Deputy {
                 named.truncate(crate::untold::NAMED_MAX);
                 lock(&self.state).unsent = (named, count);
             }
-            ToHome::Saved { has_any, failure } => self.change(|state| {
+            ToHome::Saved {
+                mut summaries,
+                failure,
+            } => self.change(|state| {
                 let host = &self.setup.host;
                 let line = |why| {
-                    format!("{host} cannot keep the changes that are missing here: {why:.200}")
+                    format!(
+                        "{host} cannot save the changes that are missing here: {why:.200}; \
+                         it tries again while the container lasts, so make room there"
+                    )
                 };
                 state.add_problems(failure.map(line).as_slice());
-                (state.has_saved, state.savings) = (has_any, state.savings + 1);
+                summaries.truncate(crate::untold::NAMED_MAX);
+                (state.saved, state.savings) = (summaries, state.savings + 1);
             }),
+            ToHome::Problems(lines) => {
+                let lines = Vec::from_iter(lines.iter().map(|line| format!("{line:.1000}")));
+                self.change(|state| state.add_problems(&lines));
+            }
             ToHome::Denied(id) => {
                 let mut mirror = lock(&self.mirror);
                 let path = mirror.path(id);
@@ -149,6 +162,15 @@ impl Deputy {
             Question::TestLock(node, wanted) => self
                 .with_mirror(|mirror| mirror.test_lock(node, wanted))
                 .map_err(Into::into),
+            Question::LockOutput(id, level) => {
+                let stream = lock(&self.state).streams.get(&id).cloned();
+                let stream = stream.ok_or(rustix::io::Errno::BADF.into());
+                let locked = stream.and_then(|stream| stream.lock(level));
+                // The last holder's changes come before the answer.
+                locked
+                    .map(|()| self.with_mirror(Mirror::catch_up_fully))
+                    .map(|()| None)
+            }
             // The socket serves the container alone.
             Question::Bind(_, binding) if !self.may_use(&binding.at) => Ok(None),
             Question::Listen(twin) if self.setup.confined.is_some() && !self.twins.has(twin) => {

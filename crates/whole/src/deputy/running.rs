@@ -185,7 +185,10 @@ impl<'a> Running<'a> {
         let mut problems =
             std::mem::take(&mut lock(&deputy.state).jobs.get_mut(&self.id)?.problems);
         let draining = ended.elapsed();
-        if has_unmade && !problems.is_empty() && (!is_alone || lock(&deputy.state).has_saved) {
+        if has_unmade
+            && !problems.is_empty()
+            && (!is_alone || !lock(&deputy.state).saved.is_empty())
+        {
             problems.push(format!(
                 "these changes are not lost: {}",
                 deputy.setup.how_to_fetch()

@@ -37,6 +37,7 @@ pub(super) enum Call {
     Write(PathBuf, Option<u64>, Data),
     Truncate(PathBuf, u64),
     Punch(PathBuf, u64, u64),
+    Allocate(PathBuf, u64, u64),
     Mode(PathBuf, u16),
     Read(PathBuf),
 }
@@ -82,6 +83,7 @@ impl Call {
             20 => Call::Truncate(path, offset),
             21 => Call::Punch(path, offset, bytes),
             22 => Call::Mode(path, random.random_range(0o700..=0o777)),
+            23 if bytes % 2 == 0 => Call::Allocate(path, offset, bytes),
             _ => Call::Read(path),
         }
     }
@@ -126,6 +128,14 @@ impl Call {
                 Ok(rustix::fs::fallocate(
                     file,
                     FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
+                    *offset,
+                    *bytes,
+                )?)
+            }),
+            Call::Allocate(path, offset, bytes) => open(path, false).and_then(|file| {
+                Ok(rustix::fs::fallocate(
+                    file,
+                    FallocateFlags::empty(),
                     *offset,
                     *bytes,
                 )?)

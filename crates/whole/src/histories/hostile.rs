@@ -5,7 +5,9 @@ use std::os::unix::fs::{MetadataExt, symlink};
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
-use replica::{Change, Family, Kind, Level, Lock, Name, NodeId, Place, Request, Seen, Time};
+use replica::{
+    Attempt, Change, Family, Kind, Level, Lock, Name, NodeId, Place, Request, Seen, Time,
+};
 
 use super::{seeds, tree};
 use crate::journal::Journal;
@@ -47,7 +49,7 @@ fn change(random: &mut SmallRng, outside: &[u8]) -> Change {
         Kind::CharDevice,
     ];
     let flag = random.random_bool(0.3);
-    match random.random_range(0..16) {
+    match random.random_range(0..18) {
         0..3 => Change::Create {
             place,
             node,
@@ -76,6 +78,7 @@ fn change(random: &mut SmallRng, outside: &[u8]) -> Change {
                 Change::Sync,
                 Change::RefreshFile,
                 Change::Settle,
+                Change::Resent,
             ],
         )(node),
         8 => Change::Truncate { file, size: number },
@@ -96,6 +99,33 @@ fn change(random: &mut SmallRng, outside: &[u8]) -> Change {
             value: Some(vec![1].into()),
         },
         14 => Change::Unlock { node, lock },
+        15 | 16 => {
+            let attempts = [
+                Attempt::Link {
+                    place: place.clone(),
+                    node,
+                },
+                Attempt::Rename {
+                    from: place,
+                    to,
+                    node,
+                    replaced: None,
+                    is_exchange: flag,
+                },
+                Attempt::Mode { node, mode: 0o777 },
+                Attempt::Open(file),
+                Attempt::Allocate {
+                    file,
+                    range: number..number.saturating_add(1),
+                    keeps_size: flag,
+                },
+                Attempt::Measure(node),
+            ];
+            Change::Attempt(
+                number,
+                attempts[random.random_range(0..attempts.len())].clone(),
+            )
+        }
         _ => Change::Times {
             file,
             atime: None,
@@ -146,10 +176,8 @@ fn no_message_reaches_a_file_through_a_link() {
                 4 => mirror.answer(&Request::List(node(&mut random))),
                 5 | 6 => {
                     let index = pick(&mut random, &[0, 0, u64::MAX]);
-                    assert_ne!(
-                        mirror.read_chunk(node(&mut random), index),
-                        Ok(b"secret".into())
-                    );
+                    let chunk = mirror.fetch(node(&mut random), index, true);
+                    assert_ne!(chunk.map(|chunk| chunk.data.to_vec()), Ok(b"secret".into()));
                 }
                 7 => mirror.validate(true),
                 _ => {

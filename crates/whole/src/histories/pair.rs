@@ -1,15 +1,17 @@
 //! A replica and a mirror, with a link between them. It also plays the host's kernel, spool files and cache.
 
 use std::collections::{HashMap, VecDeque};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use replica::{
-    CHUNK_BYTES, Change, Effect, Extent, Kind, Name, NodeId, Place, Refusal, Replica, Seq, SetAttr,
-    SpoolId, Step, Unmade, Update, Version,
+    CHUNK_BYTES, Change, Effect, Extent, Kind, Name, NewMode, NodeId, Place, Refusal, Replica, Seq,
+    SetAttr, SpoolId, Step, Unmade, Update, Version, Write,
 };
+
+use rustix::io::Errno;
 
 use super::Tree;
 use super::calls::{Call, DIRECTORY_MODE, FILE_MODE, Outcome, TARGET};
@@ -17,8 +19,13 @@ use crate::journal::Journal;
 use crate::mirror::Mirror;
 use crate::{clock, saved};
 
+/// Is called before home makes a change, which fails as it does.
+pub(super) type Hook = Box<dyn FnMut(&Change) -> Result<(), Errno>>;
+
 pub(super) struct Pair {
     home: PathBuf,
+    journal: std::fs::File,
+    pub(super) hook: Hook,
     replica: Replica,
     mirror: Mirror,
     to_host: VecDeque<Update>,
@@ -36,10 +43,14 @@ fn require(is_true: bool) -> Result<(), ()> {
 
 impl Pair {
     pub(super) fn new(home: &Path) -> Pair {
-        let (mirror, root) = Mirror::new(home, "host", Journal::new().unwrap(), None).unwrap();
+        let journal = Journal::new().unwrap();
+        let shared = journal.file.try_clone().unwrap();
+        let (mirror, root) = Mirror::new(home, "host", journal, None).unwrap();
         let replica = Replica::new(root.clone(), root.attr.device);
         Pair {
             home: home.to_owned(),
+            journal: shared,
+            hook: Box::new(|_| Ok(())),
             replica,
             mirror,
             to_host: VecDeque::new(),
@@ -100,7 +111,8 @@ impl Pair {
     fn apply(&mut self) -> Option<String> {
         let (changes, reached) = self.to_home.pop_front()?;
         let said = format!("  home applies {} changes, up to {reached}", changes.len());
-        self.at_home(|mirror| mirror.apply(changes, reached));
+        self.mirror.apply_with(changes, reached, &mut self.hook);
+        self.at_home(|_| ());
         Some(said)
     }
 
@@ -161,12 +173,18 @@ impl Pair {
         panic!("the two sides do not come to rest");
     }
 
-    /// Does what a host with a full disk does, while all files are open. Returns how many files with a name keep their spools.
-    pub(super) fn free_disk(&mut self) -> usize {
-        let until = self.replica.settle_spools();
-        self.send(until, u64::MAX, true);
+    /// Lets the log arrive while all files are open.
+    pub(super) fn drain_while_open(&mut self) {
+        self.send(self.replica.head(), u64::MAX, true);
         while self.apply().is_some() {}
         self.deliver(usize::MAX);
+    }
+
+    /// Does what a host with a full disk does, while all files are open. Returns how many files with a name keep their
+    /// spools.
+    pub(super) fn free_disk(&mut self) -> usize {
+        self.replica.settle_spools();
+        self.drain_while_open();
         for (id, ..) in self.replica.clean_spools() {
             self.replica.evict(id);
         }
@@ -174,14 +192,25 @@ impl Pair {
         (self.replica.settle_spools() - head) as usize
     }
 
-    /// Ends both sides at once. Returns the file that the host saves.
-    pub(super) fn crash(self) -> std::fs::File {
+    /// Ends both sides at once. Returns the file that the host saves. After a `power_cut` nobody repairs home's files.
+    pub(super) fn crash(mut self, power_cut: bool) -> std::fs::File {
+        if !power_cut {
+            crate::journal::repair(&self.journal, &self.home);
+        }
+        self.save(Unmade::Unconfirmed)
+    }
+
+    /// Returns a file with the changes that are `unmade`.
+    pub(super) fn save(&mut self, unmade: Unmade) -> std::fs::File {
         let file = tempfile::tempfile().unwrap();
-        let read = |spool, buffer: &mut [u8], offset| {
-            buffer.copy_from_slice(&self.spools[&spool][offset as usize..][..buffer.len()]);
-            Ok(())
+        let salvage = self.replica.salvage(unmade, &[]);
+        let copy = |piece: saved::Piece| {
+            file.write_all_at(
+                &self.spools[&piece.spool][piece.offset as usize..][..piece.bytes],
+                piece.at,
+            )
         };
-        saved::write(&file, &self.replica.salvage(Unmade::Unconfirmed), read).unwrap();
+        saved::write(&file, &salvage, &[], copy).unwrap();
         file
     }
 
@@ -203,6 +232,7 @@ impl Pair {
                     self.at_home(|mirror| mirror.answer(&request));
                     require(!self.deliver(usize::MAX))?;
                 }
+                Err(Refusal::Await(_)) => self.drain_while_open(),
                 answer => return answer.map_err(drop),
             }
         }
@@ -234,7 +264,12 @@ impl Pair {
     fn create(&mut self, path: &Path, kind: Kind, mode: u16, target: &str) -> Result<(), ()> {
         let place = self.place(path)?;
         let stat = self.serve(|replica| {
-            replica.create(&place, (kind, mode), target.as_bytes(), clock::now())
+            replica.create(
+                &place,
+                (kind, NewMode { mode, umask: 0 }),
+                target.as_bytes(),
+                clock::now(),
+            )
         })?;
         self.lookups.push(stat.node);
         Ok(())
@@ -258,8 +293,10 @@ impl Pair {
                 for index in range.start / CHUNK_BYTES..range.end.div_ceil(CHUNK_BYTES) {
                     let Some(chunk) = self.cache.get(&(version, index)) else {
                         let mut chunk = self
-                            .at_home(|mirror| mirror.read_chunk(id, index))
-                            .map_err(drop)?;
+                            .at_home(|mirror| mirror.fetch(id, index, true))
+                            .map_err(drop)?
+                            .data
+                            .into_vec();
                         self.deliver(usize::MAX);
                         chunk.resize(CHUNK_BYTES as usize, 0);
                         self.cache
@@ -295,16 +332,23 @@ impl Pair {
             Call::Rename(from, to, flags) => {
                 require(from == to || !from.starts_with(to) && !to.starts_with(from))?;
                 let _ = (self.find(from, &ANY)?, self.find(to, &ANY));
+                if from == to {
+                    // The kernel answers by itself.
+                    return require(flags & libc::RENAME_NOREPLACE == 0).map(|()| None);
+                }
                 let (from, to) = (self.place(from)?, self.place(to)?);
                 self.serve(|replica| replica.rename(&from, &to, *flags, clock::now()))?;
             }
             Call::Write(path, offset, data) => {
                 let id = self.find(path, &[Kind::File])?;
-                let (spool, size) = self.replica.begin_write(id).map_err(drop)?;
-                let (spool, start) = (
-                    self.spools.entry(spool).or_default(),
-                    offset.unwrap_or(size) as usize,
-                );
+                let write = Write {
+                    offset: *offset,
+                    bytes: data.0.len() as u64,
+                    is_of_mapping: false,
+                };
+                let (spool, start) =
+                    self.serve(|replica| replica.begin_write(id, write, clock::now()))?;
+                let (spool, start) = (self.spools.entry(spool).or_default(), start as usize);
                 spool.resize(spool.len().max(start + data.0.len()), 0);
                 spool[start..][..data.0.len()].copy_from_slice(&data.0);
                 self.replica
@@ -334,7 +378,16 @@ impl Pair {
             )?,
             Call::Punch(path, offset, bytes) => {
                 let id = self.find(path, &[Kind::File])?;
-                self.serve(|replica| replica.punch(id, *offset..offset + bytes, clock::now()))?;
+                let flags = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
+                self.serve(|replica| {
+                    replica.allocate(id, *offset..offset + bytes, flags, clock::now())
+                })?;
+            }
+            Call::Allocate(path, offset, bytes) => {
+                let id = self.find(path, &[Kind::File])?;
+                self.serve(|replica| {
+                    replica.allocate(id, *offset..offset + bytes, 0, clock::now())
+                })?;
             }
             Call::Read(path) => {
                 return self

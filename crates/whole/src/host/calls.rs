@@ -1,10 +1,12 @@
-//! The few system calls of a container that concern home: those of locks, of owners, and of sockets' addresses. Seccomp holds them back until home
-//! has done its part, and then mostly the host's kernel makes them.
+//! The few system calls of a container that concern home: those of locks, owners, access control lists, shared
+//! mappings, and sockets' addresses. Seccomp holds them back until home has done its part, and then mostly the host's
+//! kernel makes them.
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -20,17 +22,9 @@ use sys::seccomp::watch::{self, Action, When};
 use sys::seccomp::{Listener, Notification};
 use sys::thread::lock;
 
+use super::files::Files;
 use crate::threads;
 
-/// The commands of fcntl(2) about locks.
-const LOCK_COMMANDS: [i32; 6] = [
-    libc::F_GETLK,
-    libc::F_SETLK,
-    libc::F_SETLKW,
-    libc::F_OFD_GETLK,
-    libc::F_OFD_SETLK,
-    libc::F_OFD_SETLKW,
-];
 /// The kernel turns this result into `EINTR`, or makes the call again, as the signal's action says.
 const ERESTARTSYS: i32 = 512;
 /// How soon a signal ends a wait.
@@ -40,15 +34,9 @@ const IDLE_MAX: usize = 3;
 
 /// Installs the filter in this process, for all its descendants, whose user has these `ids`. Returns the descriptor for [`serve`].
 pub(super) fn trap(ids: Ids) -> io::Result<OwnedFd> {
-    let always = [
-        libc::SYS_flock,
-        libc::SYS_bind,
-        libc::SYS_listen,
-        libc::SYS_connect,
-    ];
+    let always = [libc::SYS_bind, libc::SYS_listen, libc::SYS_connect];
     let always = always.map(|nr| (nr, When::Always, Action::Notify));
-    let locks =
-        LOCK_COMMANDS.map(|command| (libc::SYS_fcntl, When::Is(1, command as u32), Action::Notify));
+    let [locks, locks_of_i386] = super::lock_calls::rows();
     let refused = [
         // It would connect without a call.
         (
@@ -63,13 +51,13 @@ pub(super) fn trap(ids: Ids) -> io::Result<OwnedFd> {
             Action::Fail(libc::EAFNOSUPPORT),
         ),
     ];
-    watch::install_native(
-        always
-            .into_iter()
-            .chain(locks)
-            .chain(super::owners::rows(ids))
-            .chain(refused),
-    )
+    let native = std::iter::once(super::mappings::ROW)
+        .chain(always)
+        .chain(locks)
+        .chain(super::owners::rows(ids))
+        .chain(super::acl::rows())
+        .chain(refused);
+    watch::install_rows(&Vec::from_iter(native), &locks_of_i386)
 }
 
 /// What becomes of a call that does not fail.
@@ -79,6 +67,8 @@ pub(super) enum Verdict {
     Proceed,
     /// It has been made, and returns 0.
     Done,
+    /// It has been made, and returns this length.
+    Read(usize),
     /// It has been made, and returns `EINPROGRESS`.
     Begun,
 }
@@ -114,9 +104,31 @@ impl Call<'_> {
         self.note.args[index]
     }
 
+    /// Returns the text that an argument points to, if that has fewer than `bytes_max`.
+    pub(super) fn text(&self, index: usize, bytes_max: usize) -> io::Result<OsString> {
+        let mut bytes = vec![0; bytes_max];
+        let count = sys::vm::read(self.thread(), self.argument(index), &mut bytes)?;
+        bytes.truncate(
+            bytes[..count]
+                .iter()
+                .position(|byte| *byte == 0)
+                .ok_or(error(libc::EFAULT))?,
+        );
+        Ok(OsString::from_vec(bytes))
+    }
+
+    /// The same for a path.
+    pub(super) fn path(&self, index: usize) -> io::Result<PathBuf> {
+        self.text(index, libc::PATH_MAX as usize).map(PathBuf::from)
+    }
+
     /// Returns the link in `/proc` for its descriptor, which is its first argument.
     pub(super) fn link(&self) -> String {
-        format!("/proc/{}/fd/{}", self.thread(), self.argument(0) as i32)
+        self.link_at(0)
+    }
+
+    fn link_at(&self, index: usize) -> String {
+        format!("/proc/{}/fd/{}", self.thread(), self.argument(index) as i32)
     }
 
     /// Returns a duplicate of that descriptor.
@@ -126,16 +138,17 @@ impl Call<'_> {
         self.check().map(|()| fd)
     }
 
-    /// Returns the file of that descriptor, if it is of the replica.
-    pub(super) fn file(&self) -> io::Result<Option<Located>> {
-        match File::options()
-            .read(true)
-            .custom_flags(libc::O_PATH)
-            .open(self.link())
-        {
+    /// Opens the file of the descriptor in this argument with `O_PATH`.
+    pub(super) fn reopen(&self, index: usize) -> io::Result<OwnedFd> {
+        match super::mounts::locate(self.link_at(index)) {
             Err(absent) if absent.kind() == io::ErrorKind::NotFound => Err(error(libc::EBADF)),
-            opened => self.identify(opened?.into()),
+            opened => opened.map(Into::into),
         }
+    }
+
+    /// Returns the file of its first argument, if that is of the replica.
+    pub(super) fn file(&self) -> io::Result<Option<Located>> {
+        self.identify(self.reopen(0)?)
     }
 
     /// Opens a file with `O_PATH`, as its thread would from the directory with the descriptor `start`.
@@ -184,11 +197,13 @@ impl Call<'_> {
     pub(super) fn identify(&self, file: OwnedFd) -> io::Result<Option<Located>> {
         let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
         let status = rustix::fs::statx(&file, c"", flags, StatxFlags::TYPE)?;
-        if rustix::fs::makedev(status.stx_dev_major, status.stx_dev_minor) != self.server.device {
+        let device = rustix::fs::makedev(status.stx_dev_major, status.stx_dev_minor);
+        let Some(root) = self.server.files.kernel.root_of(device) else {
             return Ok(None);
-        }
+        };
+        let id = NodeId(sys::files::fuse_node(file.as_fd())?);
         Ok(Some(Located {
-            id: NodeId(sys::files::fuse_node(file.as_fd())?),
+            id: if id == NodeId::ROOT { root } else { id },
             kind: FileType::from_raw_mode(status.stx_mode.into()),
             file,
         }))
@@ -257,8 +272,7 @@ type Handler = Box<dyn Fn(&Call<'_>) -> io::Result<Verdict> + Send + Sync>;
 
 struct Server {
     listener: Listener,
-    /// Of the replica's files.
-    device: u64,
+    files: Arc<Files>,
     handler: Handler,
     idle_threads: AtomicUsize,
     loses_answers: bool,
@@ -277,15 +291,15 @@ struct Callers {
     untold: HashMap<i32, (Notification, Verdict)>,
 }
 
-/// Starts the threads that answer the calls of a container, whose root has this `device` number.
+/// Starts the threads that answer the calls of a container with these `files`.
 pub(super) fn serve(
     listener: OwnedFd,
-    device: u64,
+    files: &Arc<Files>,
     handler: impl Fn(&Call<'_>) -> io::Result<Verdict> + Send + Sync + 'static,
 ) -> io::Result<()> {
     let server = Arc::new(Server {
         listener: Listener::new(listener),
-        device,
+        files: Arc::clone(files),
         handler: Box::new(handler),
         idle_threads: 0.into(),
         loses_answers: sys::features::loses_answers(),
@@ -338,6 +352,7 @@ impl Server {
         let told = match &verdict {
             Ok(Verdict::Proceed) => self.listener.proceed(note.id),
             Ok(Verdict::Done) => self.listener.answer(note.id, 0),
+            Ok(Verdict::Read(bytes)) => self.listener.answer(note.id, *bytes as i64),
             Ok(Verdict::Begun) => self.listener.answer(note.id, (-libc::EINPROGRESS).into()),
             Err(error) => self.listener.answer(
                 note.id,

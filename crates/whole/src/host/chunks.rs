@@ -11,13 +11,12 @@ use foldhash::HashMap;
 use node::cache::Store;
 use protocol::messages::supervisor_setup::Storage;
 use replica::{CHUNK_BYTES, NodeId, Version};
-use serde_bytes::ByteBuf;
 use sys::thread::lock;
 
 use super::files::{Files, Parked};
 use super::prefetch::Hint;
 use crate::window::Window;
-use crate::wire::{self, ToHome};
+use crate::wire::{self, Chunk, ToHome};
 
 /// The latest chunks stay in memory while jobs run, up to so many bytes: the cache may be full or turned off, or not have them yet.
 const RECENT_BYTES: usize = 64 << 20;
@@ -69,6 +68,7 @@ fn put(store: &Store, key: &Key, data: &[u8]) {
 struct Fetch {
     since: Instant,
     bytes: u64,
+    is_awaited: bool,
     calls: Vec<Parked>,
 }
 
@@ -268,6 +268,7 @@ impl Fetches {
             Fetch {
                 since: Instant::now(),
                 bytes,
+                is_awaited,
                 calls: Vec::new(),
             }
         });
@@ -332,9 +333,11 @@ pub(super) fn read(
 }
 
 /// Takes in a chunk from home.
-pub(super) fn arrive(files: &Arc<Files>, (id, index): ChunkId, data: Result<ByteBuf, i32>) {
+pub(super) fn arrive(files: &Arc<Files>, (id, index): ChunkId, chunk: Result<Chunk, i32>) {
     let version = lock(&files.state).replica.base(id);
-    let chunk = data.map(|data| Arc::<[u8]>::from(&data[..data.len().min(CHUNK_BYTES as usize)]));
+    let may_be_kept = chunk.as_ref().is_ok_and(|chunk| chunk.may_be_kept);
+    let chunk = chunk
+        .map(|Chunk { data, .. }| Arc::<[u8]>::from(&data[..data.len().min(CHUNK_BYTES as usize)]));
     let mut fetches = lock(&files.chunks.fetches);
     let Some(fetch) = fetches.under_way.remove(&(id, index)) else {
         return;
@@ -344,9 +347,14 @@ pub(super) fn arrive(files: &Arc<Files>, (id, index): ChunkId, data: Result<Byte
     known.inspect(|(version, data)| fetches.remember(files.chunks.key(version, index), data));
     drop(fetches);
     files.chunks.prefetch_due.notify_one();
-    let answer = chunk.as_ref().map(drop).map_err(|errno| *errno);
+    // Home withholds a private file until it hears of a call. One that has come meanwhile asks again.
+    let answer = chunk
+        .as_ref()
+        .err()
+        .filter(|_| fetch.is_awaited)
+        .map_or(Ok(()), |errno| Err(*errno));
     fetch.calls.into_iter().for_each(|call| call(files, answer));
-    known.inspect(|(version, data)| {
+    known.filter(|_| may_be_kept).inspect(|(version, data)| {
         files
             .chunks
             .store_later(files.chunks.key(version, index), data)

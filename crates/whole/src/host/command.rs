@@ -1,7 +1,6 @@
 //! Becoming a job's command, with all that mosexec has inherited.
 
 use std::ffi::{CString, OsString};
-use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -10,6 +9,7 @@ use nix::sys::stat::{Mode, umask};
 use sys::limits::{self, Limit};
 use sys::{process, signal_sets};
 
+use super::fetch::{self, Saved};
 use crate::job::{FAILED, Spec, Task};
 
 /// As of env(1).
@@ -23,11 +23,13 @@ const WORKER_VARIABLES: [(&str, &str); 3] = [
 ];
 
 /// Executes the command with these open `files`. Returns an exit code if that fails, or if the job is about `saved` changes.
-pub(super) fn execute(mut spec: Spec, files: Vec<OwnedFd>, saved: &[File]) -> i32 {
+pub(super) fn execute(mut spec: Spec, files: Vec<OwnedFd>, saved: &Saved) -> i32 {
     if spec.task != Task::Command {
         // Higher numbers may be those of the saved changes.
         let is_standard = |number: &i32| *number <= libc::STDERR_FILENO;
         (spec.files.iter_mut()).for_each(|file| file.numbers.retain(is_standard));
+    } else {
+        fetch::clean_up(saved);
     }
     if let Some(number) = spec.jobs {
         add_workers(&mut spec.environment, number.unwrap_or_else(super::cores));
@@ -62,7 +64,7 @@ pub(super) fn execute(mut spec: Spec, files: Vec<OwnedFd>, saved: &[File]) -> i3
     signal_sets::ignore(spec.ignored);
     signal_sets::block(spec.blocked);
     if spec.task != Task::Command {
-        return super::fetch::run(saved, &spec.host, spec.task == Task::Fetch);
+        return fetch::run(saved, &spec.host, spec.task == Task::Fetch);
     }
     let command = Vec::from_iter(
         spec.command

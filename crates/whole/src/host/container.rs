@@ -1,14 +1,21 @@
 //! The container as its parent sees it: namespaces, and the socket to their [init](super::init).
 
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use replica::{Kind, Mount, NodeId};
 use sys::process::{self, Ids, Side};
+use sys::thread::lock;
 
+use super::files::Files;
 use super::init::{self, FromInit, ToInit};
+use super::kernel::{self, Mounted};
+use super::mounts::{Progress, Wanted};
+use super::shared_memory::Layers;
 use crate::local;
 use crate::wire::Welcome;
 
@@ -23,20 +30,30 @@ const NAMESPACES: i32 = libc::CLONE_NEWUSER
 pub(super) struct Container {
     init: i32,
     pub(super) socket: UnixStream,
-    device: Option<OwnedFd>,
+    root: Option<Mounted>,
+    /// The user's ids in it.
+    ids: Ids,
     /// Its user namespace, as the links in `/proc` name that.
     pub(super) namespace: PathBuf,
 }
 
 /// The parts of a container that is ready.
 pub(super) struct Entered {
-    /// The device number of its root.
-    pub(super) device: u64,
     pub(super) proc: OwnedFd,
     /// The listener of its [calls](super::calls).
     pub(super) calls: OwnedFd,
     /// The socket on which its init is asked for new sockets.
     pub(super) factory: OwnedFd,
+}
+
+fn mounted(root: NodeId, is_read_only: bool, files: Vec<OwnedFd>) -> Option<Mounted> {
+    let [channel, place] = files.try_into().ok()?;
+    Some(Mounted {
+        root,
+        is_read_only,
+        channel,
+        place,
+    })
 }
 
 impl Container {
@@ -65,7 +82,8 @@ impl Container {
         let mut container = Container {
             init,
             socket,
-            device: None,
+            root: None,
+            ids: inside,
             namespace: PathBuf::new(),
         };
         let outside = process::ids();
@@ -80,7 +98,7 @@ impl Container {
         container.namespace =
             std::fs::read_link(format!("/proc/{init}/ns/user")).map_err(refused)?;
         local::send(&container.socket, &ToInit::Mount, &[]).context("tell the container's init")?;
-        container.device = container.hear()?.1.pop();
+        container.root = mounted(NodeId::ROOT, false, container.hear()?.1);
         Ok(container)
     }
 
@@ -96,9 +114,9 @@ impl Container {
         sys::pidfd::open(self.init).context("open the container's init")
     }
 
-    /// Returns the descriptor of `/dev/fuse` for its root.
-    pub(super) fn take_device(&mut self) -> anyhow::Result<OwnedFd> {
-        self.device
+    /// Returns the file system of its root.
+    pub(super) fn take_root(&mut self) -> anyhow::Result<Mounted> {
+        self.root
             .take()
             .context("the container's root is served already")
     }
@@ -108,6 +126,7 @@ impl Container {
         let enter = ToInit::Enter {
             hostname: home.hostname.clone(),
             pids: home.pids.clone(),
+            device: home.root.attr.device,
         };
         local::send(&self.socket, &enter, &[]).context("tell the container's init")
     }
@@ -115,17 +134,68 @@ impl Container {
     /// Waits until it has done so.
     pub(super) fn await_root(&self) -> anyhow::Result<Entered> {
         let (message, files) = self.hear()?;
-        let (FromInit::Entered { device }, Ok([proc, calls, factory])) =
-            (message, <[_; 3]>::try_from(files))
+        let (FromInit::Entered, Ok([proc, calls, factory])) = (message, <[_; 3]>::try_from(files))
         else {
             bail!("the container's init has sent an unexpected message")
         };
         Ok(Entered {
-            device,
             proc,
             calls,
             factory,
         })
+    }
+
+    /// Gives the container home's `mounts`, and serves them with these `files`.
+    pub(super) fn arrange(&self, mounts: &[Mount], files: &Arc<Files>) -> anyhow::Result<()> {
+        let state = lock(&files.state);
+        let describe = |mount: &Mount| {
+            let is_directory = state.replica.attr(mount.node).ok()?.kind == Kind::Directory;
+            Some(Wanted {
+                mount: *mount,
+                path: state.replica.path(mount.node).into(),
+                is_directory,
+            })
+        };
+        let order = ToInit::Arrange(mounts.iter().filter_map(describe).collect());
+        drop(state);
+        self.order(&order, files)
+    }
+
+    /// Has the kernel forget what it knows of the names in `/dev/shm`.
+    pub(super) fn refresh_shared_memory(&self, files: &Arc<Files>) {
+        // It fails only while the container ends.
+        let _ = self.order(&ToInit::Refresh, files);
+    }
+
+    /// Gives the init an order about mounts, and waits until that is carried out.
+    fn order(&self, order: &ToInit, files: &Arc<Files>) -> anyhow::Result<()> {
+        let (socket, of_init) = UnixStream::pair()?;
+        local::send(&self.socket, order, &[of_init.as_fd()])?;
+        drop(of_init);
+        while let Ok((progress, descriptors)) = local::receive(&socket) {
+            match progress {
+                Progress::Connected(mount) => {
+                    // The kernel holds a root without having looked it up.
+                    let _ = files.with(|state| state.replica.refer(mount.node));
+                    let mounted = mounted(mount.node, mount.is_read_only, descriptors);
+                    kernel::connect(
+                        files,
+                        mounted.context("a mount without its descriptors")?,
+                        self.ids,
+                    )?
+                }
+                Progress::Disconnected(root) => {
+                    files.kernel.disconnect(root);
+                    files.with(|state| state.replica.forget(root, 1));
+                }
+                Progress::Layered => {
+                    let layers = <[_; 2]>::try_from(descriptors).ok();
+                    *lock(&files.shared_memory) =
+                        layers.map(|[upper, lower]| Layers::new(upper, lower));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Kills all processes, and waits for their end.
@@ -141,7 +211,7 @@ impl Container {
 impl Drop for Container {
     fn drop(&mut self) {
         // Closing the device fails all calls that wait for it.
-        self.device = None;
+        self.root = None;
         self.end();
     }
 }

@@ -1,10 +1,26 @@
-//! The jobs of `--fetch` and `--discard`. The leader's child is their command.
+//! What a job does with saved changes. The leader's child is the command of `--fetch` and `--discard`.
 
 use std::fs::File;
 
 use crate::job::{FAILED, NOT_WRITTEN};
 use crate::saved::{self, Replayed};
 use crate::untold::{self, NAMED_MAX, say};
+
+/// The saved changes that a job is given.
+pub(super) struct Saved {
+    pub(super) files: Vec<File>,
+    /// Whether a job that has lost its home still runs on this host.
+    pub(super) are_more_to_come: bool,
+}
+
+/// Removes the incomplete files that a lost job has removed itself, before an ordinary job can take them for results.
+pub(super) fn clean_up(saved: &Saved) {
+    // One that has been changed at home meanwhile is not that job's any more.
+    saved
+        .files
+        .iter()
+        .for_each(|file| saved::replay(file, "/".as_ref(), "", &mut Replayed::default()));
+}
 
 fn first_of(mut lines: Vec<String>) -> impl Iterator<Item = String> {
     let more = lines.split_off(lines.len().min(NAMED_MAX)).len();
@@ -13,7 +29,14 @@ fn first_of(mut lines: Vec<String>) -> impl Iterator<Item = String> {
 }
 
 /// Makes the `saved` changes, if they `are_wanted`. Returns the exit code, which [`is_done`] judges.
-pub(super) fn run(saved: &[File], host: &str, are_wanted: bool) -> i32 {
+pub(super) fn run(
+    Saved {
+        files: saved,
+        are_more_to_come,
+    }: &Saved,
+    host: &str,
+    are_wanted: bool,
+) -> i32 {
     let mut told = Replayed::default();
     for file in saved.iter().filter(|_| are_wanted) {
         saved::replay(file, "/".as_ref(), host, &mut told);
@@ -33,7 +56,7 @@ pub(super) fn run(saved: &[File], host: &str, are_wanted: bool) -> i32 {
             } else {
                 NOT_WRITTEN
             },
-            match told.files {
+            match told.files.len() {
                 1 => format!("the changes of 1 file are fetched from {host}"),
                 files => format!("the changes of {files} files are fetched from {host}"),
             },
@@ -44,6 +67,11 @@ pub(super) fn run(saved: &[File], host: &str, are_wanted: bool) -> i32 {
         first_of(told.conflicts).chain(first_of(told.errors)),
     ));
     say(&[summary]);
+    if *are_more_to_come {
+        say(&[format!(
+            "a job that has lost its home still runs on {host}: its later changes need another --fetch"
+        )]);
+    }
     code
 }
 

@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Condvar, Mutex, RwLock};
 use std::time::{Duration, Instant};
@@ -10,13 +9,16 @@ use std::time::{Duration, Instant};
 use foldhash::{HashMap, HashSet};
 use protocol::messages::supervisor_setup::Storage;
 use replica::{
-    CHUNK_BYTES, Effect, Extent, Lock, NodeId, Refusal, Replica, Request, Seq, SpoolId, Update,
-    Version,
+    CHUNK_BYTES, Effect, Extent, Lock, NodeId, Refusal, Replica, Request, Seq, Space, SpoolId,
+    Update, Version, Write,
 };
 use sys::thread::lock;
 
 use super::chunks::Chunks;
-use super::spool::{Disk, Spool};
+use super::kernel::Kernel;
+use super::mappings::Mappings;
+use super::shared_memory::{Layers, Pass};
+use super::spool::{Disk, Spool, is_full};
 use crate::outbox::Outbox;
 use crate::window::Window;
 use crate::wire::{ToHome, Welcome};
@@ -26,6 +28,8 @@ use crate::{clock, threads};
 const UNSENT_ENTRIES_MAX: usize = 200_000;
 /// Bytes that are written between two looks at the free room.
 const LOOK_EVERY_BYTES: u64 = 8 << 20;
+/// How long home's figures for a file system are shown before it is asked again.
+const SPACE_LASTS: Duration = Duration::from_secs(1);
 
 /// Repeats a call when home has answered, or fails it with an errno.
 pub(super) type Parked = Box<dyn FnOnce(&Arc<Files>, Result<(), i32>) + Send>;
@@ -40,8 +44,12 @@ pub(super) struct Files {
     acknowledged: Condvar,
     pub(super) home: Arc<Outbox<ToHome>>,
     pub(super) chunks: Chunks,
+    pub(super) kernel: Kernel,
+    pub(super) mappings: Mappings,
+    /// `None`: `/dev/shm` is a directory as any other, or is the container's own.
+    pub(super) shared_memory: Mutex<Option<Layers>>,
     waits: Mutex<Waits>,
-    disk: Disk,
+    pub(super) disk: Disk,
     written_bytes: AtomicU64,
     /// Held while room is made on the disk, and shared by each write.
     room: RwLock<()>,
@@ -66,8 +74,8 @@ pub(super) struct State {
     pub(super) jobs: usize,
     /// Whether the container has any process.
     pub(super) is_busy: bool,
-    /// An fsync below these directories does not wait for home.
-    pub(super) temporary: Vec<PathBuf>,
+    /// When home has told the state of each mount last.
+    measured: HashMap<u64, Instant>,
     /// The files of which home has been told that `--confine` has denied a change.
     denied: HashSet<NodeId>,
     /// Frames that have come from home.
@@ -103,7 +111,7 @@ impl Files {
             window: Window::default(),
             jobs: 0,
             is_busy: false,
-            temporary: Vec::new(),
+            measured: HashMap::default(),
             denied: HashSet::default(),
             heard: 0,
             is_lost: false,
@@ -114,6 +122,9 @@ impl Files {
             acknowledged: Condvar::new(),
             home: Arc::clone(home),
             chunks,
+            kernel: Kernel::default(),
+            mappings: Mappings::default(),
+            shared_memory: Mutex::default(),
             waits: Mutex::default(),
             disk: Disk::open(storage.directory.as_deref())?,
             written_bytes: 0.into(),
@@ -168,19 +179,53 @@ impl Files {
             Ok(value) => Some((done, Ok(value))),
             Err(Refusal::Errno(errno)) => Some((done, Err(errno))),
             Err(Refusal::Denied(_)) => Some((done, Err(libc::EACCES))),
-            Err(Refusal::Miss(_)) if state.is_lost => Some((done, Err(libc::EIO))),
+            Err(_) if state.is_lost => Some((done, Err(libc::EIO))),
             Err(Refusal::Miss(request)) => {
-                let again = self.park(move |files, answer| match answer {
-                    Ok(()) => files.serve(call, done),
-                    Err(errno) => done(Err(errno)),
-                });
-                self.ask(state, request).push(again);
+                self.ask(state, request).push(self.park_call(call, done));
+                None
+            }
+            Err(Refusal::Await(seq)) => {
+                self.want(state, seq);
+                state.syncs.push((seq, self.park_call(call, done)));
                 None
             }
         });
         if let Some((done, result)) = answered {
             done(result);
         }
+    }
+
+    fn park_call<T>(
+        &self,
+        call: impl FnMut(&mut Replica) -> Result<T, Refusal> + Send + 'static,
+        done: impl FnOnce(Result<T, i32>) + Send + 'static,
+    ) -> Parked {
+        self.park(move |files, answer| match answer {
+            Ok(()) => files.serve(call, done),
+            Err(errno) => done(Err(errno)),
+        })
+    }
+
+    /// Gives the size of a file's mount to `done`.
+    pub(super) fn measure(
+        self: &Arc<Self>,
+        id: NodeId,
+        done: impl FnOnce(Result<Space, i32>) + Send + 'static,
+    ) {
+        let state = lock(&self.state);
+        let measured = state
+            .replica
+            .attr(id)
+            .ok()
+            .and_then(|attr| state.measured.get(&attr.mount));
+        let is_named = state.replica.attr(id).is_ok_and(|attr| attr.nlink > 0);
+        let mut is_due = is_named && measured.is_none_or(|at| at.elapsed() > SPACE_LASTS);
+        drop(state);
+        let space = move |replica: &mut Replica| match std::mem::take(&mut is_due) {
+            true => Err(Refusal::Miss(Request::Volume(id))),
+            false => replica.examine(id).and_then(|_| replica.space(id)),
+        };
+        self.serve(space, done);
     }
 
     /// Sends a request unless it is under way. Returns the calls that wait for it.
@@ -248,9 +293,24 @@ impl Files {
             Update::Unlisted(dir, errno) => Some((dir, Err(errno))),
             _ => None,
         };
-        self.with(|state| state.replica.update(update));
+        self.with(|state| {
+            let is_diverted = matches!(update, Update::Diverted(_));
+            if let Update::Volume(mount, _) = update {
+                state.measured.insert(mount, Instant::now());
+            }
+            state.replica.update(update);
+            if is_diverted {
+                // Home lets nothing pass until it has the file again.
+                self.want(state, state.replica.last_refresh());
+            }
+        });
         if let Some((dir, answer)) = answer {
-            self.resume(|request| request.dir() == dir, answer);
+            let is_answered =
+                |request: &Request| answer.is_err() || !matches!(request, Request::Volume(_));
+            self.resume(
+                |request| request.dir() == dir && is_answered(request),
+                answer,
+            );
         }
     }
 
@@ -265,10 +325,24 @@ impl Files {
 
     /// Returns the entry that home has to apply before it may learn of the present state, and has that sent.
     pub(super) fn barrier(&self) -> Seq {
+        self.reconcile_shared_memory(Pass::Cheap);
+        self.mappings.write_back();
         self.with(|state| {
             let seq = state.replica.barrier();
             self.want(state, seq)
         })
+    }
+
+    /// Lets the job's changes of `/dev/shm` enter the log, and tells home of those that cannot.
+    pub(super) fn reconcile_shared_memory(&self, pass: Pass) {
+        if let Some(layers) = &mut *lock(&self.shared_memory) {
+            layers.reconcile(pass);
+            if pass == Pass::Contents && !layers.problems.is_empty() {
+                self.home.send(&ToHome::Problems(
+                    std::mem::take(&mut layers.problems).into_iter().collect(),
+                ));
+            }
+        }
     }
 
     /// Has home lower a lock, behind all changes that have been made.
@@ -281,20 +355,19 @@ impl Files {
         });
     }
 
-    /// Calls `done` when home has a file on its disk.
+    /// Calls `done` when home has a file on its disk, or at once if its file system has none.
     pub(super) fn sync(self: &Arc<Self>, id: NodeId, done: Parked) {
         let done: Parked = Box::new(move |files, answer| {
             let has_failed = lock(&files.state).replica.has_failed(id);
             done(files, if has_failed { Err(libc::EIO) } else { answer })
         });
         let now = self.with(|state| {
-            let path = state.replica.path(id);
             if state.is_lost {
                 return Some((done, Err(libc::EIO)));
             } else if state
-                .temporary
-                .iter()
-                .any(|directory| path.starts_with(directory))
+                .replica
+                .volume(id)
+                .is_ok_and(|volume| volume.is_in_memory)
             {
                 return Some((done, Ok(())));
             }
@@ -402,54 +475,65 @@ impl Files {
         alone
     }
 
-    /// Writes `data` into a file, at `offset` or else at its end.
-    pub(super) fn write(
+    /// Makes a write that has asked home by entry `seq`.
+    pub(super) fn write_after(
         &self,
+        mut seq: Seq,
         id: NodeId,
-        offset: Option<u64>,
+        write: Write,
         data: &[u8],
     ) -> Result<(), Refusal> {
-        self.make_room(data.len() as u64);
-        let room = self.room.read();
-        let written = self.write_to_spool(id, offset, data);
-        drop(room);
-        match written {
-            // Any writer can fill the disk between two looks, and no look shows a quota.
-            Err(Refusal::Errno(libc::ENOSPC | libc::EDQUOT)) => {
-                let _alone = self.free_disk();
-                self.write_to_spool(id, offset, data)
+        loop {
+            self.await_home(|_| seq);
+            match self.write(id, write, data) {
+                Err(Refusal::Await(next)) if !lock(&self.state).is_lost => seq = next,
+                written => return written,
             }
-            written => written,
         }
     }
 
-    fn write_to_spool(&self, id: NodeId, offset: Option<u64>, data: &[u8]) -> Result<(), Refusal> {
-        let (spool, size) = self.with(|state| {
-            let (spool, size) = self.call_in(state, |replica| replica.begin_write(id))?;
-            Ok((
-                Arc::clone(
-                    state
-                        .spools
-                        .entry(spool)
-                        .or_insert_with(|| self.disk.new_spool()),
-                ),
-                size,
-            ))
+    /// Makes a `write` of these `data`.
+    pub(super) fn write(&self, id: NodeId, write: Write, data: &[u8]) -> Result<(), Refusal> {
+        self.make_room(data.len() as u64);
+        let room = self.room.read();
+        let written = self.write_to_spool(id, write, data);
+        drop(room);
+        let written = match written? {
+            // Any writer can fill the disk between two looks, and no look shows a quota.
+            Err(error) if is_full(&error) => {
+                let _alone = self.free_disk();
+                self.write_to_spool(id, write, data)?
+            }
+            written => written,
+        };
+        written.map_err(|error| Refusal::Errno(error.raw_os_error().unwrap_or(libc::EIO)))
+    }
+
+    /// The inner error is this host's.
+    fn write_to_spool(
+        &self,
+        id: NodeId,
+        write: Write,
+        data: &[u8],
+    ) -> Result<std::io::Result<()>, Refusal> {
+        let (spool, start) = self.with(|state| {
+            let (spool, start) = self.call_in(state, |replica| {
+                replica.begin_write(id, write, clock::now())
+            })?;
+            let spool = state
+                .spools
+                .entry(spool)
+                .or_insert_with(|| self.disk.new_spool());
+            Ok((Arc::clone(spool), start))
         })?;
-        let start = offset.unwrap_or(size);
         let written = spool.write(data, start);
-        let end = start
-            + if written.is_ok() {
-                data.len() as u64
-            } else {
-                0
-            };
+        let end = start + if written.is_ok() { write.bytes } else { 0 };
         self.with(|state| {
             state
                 .replica
-                .end_write(id, start..end, offset.is_none(), clock::now())
+                .end_write(id, start..end, write.offset.is_none(), clock::now())
         })?;
-        written.map_err(|error| Refusal::Errno(error.raw_os_error().unwrap_or(libc::EIO)))
+        Ok(written)
     }
 
     /// Returns the bytes of a file as far as it has this `range`, or the chunks that are missing for that.
@@ -498,15 +582,19 @@ impl Files {
         })
     }
 
-    /// Frees the spools of all files that home has. `keeps_content`: they go into the cache, for the next container.
+    /// Frees the spools of all files that home has. `keeps_content`: those that may go into the cache do, for the
+    /// next container.
     pub(super) fn retire_spools(&self, keeps_content: bool) {
         let clean = lock(&self.state).replica.clean_spools();
-        for (id, version, _) in clean {
-            for index in 0..if keeps_content {
-                version.size.div_ceil(CHUNK_BYTES)
-            } else {
-                0
-            } {
+        for (id, version) in clean {
+            let chunks = |version: Version| {
+                (0..version.size.div_ceil(CHUNK_BYTES)).map(move |index| (version, index))
+            };
+            for (version, index) in version
+                .filter(|_| keeps_content)
+                .into_iter()
+                .flat_map(chunks)
+            {
                 let range = index * CHUNK_BYTES..(index + 1) * CHUNK_BYTES;
                 let is_written = lock(&self.state)
                     .replica

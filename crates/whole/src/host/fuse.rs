@@ -1,37 +1,36 @@
-//! The kernel's requests for the container's root. It caches names, attributes, listings and pages until it is told otherwise, sends
-//! no opens, and writes through.
+//! The kernel's requests for the container's files. It caches names, attributes, listings and pages until it is told
+//! otherwise, sends no opens, and writes through.
 
 use std::ffi::OsStr;
 use std::io;
-use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::Context;
 use fuser::{
     BsdFileFlags, Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo,
     InitFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite,
-    ReplyXattr, Request, TimeOrNow, WriteFlags,
+    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyStatx,
+    ReplyWrite, ReplyXattr, Request, StatxAttr, StatxMask, TimeOrNow, WriteFlags,
 };
-use replica::{Effect, Kind, Name, NodeId, Place, Refusal, Replica, SetAttr, Stat, Time};
+use replica::{Kind, Name, NewMode, NodeId, Place, Refusal, Replica, SetAttr, Stat, Time, Write};
 use sys::confinement::NOBODY;
 use sys::process::Ids;
 
-use super::chunks;
 use super::files::Files;
+use super::{chunks, mounts};
 use crate::{clock, threads};
 
 const FOREVER: Duration = Duration::from_secs(1 << 30);
-const THREADS_MAX: u32 = 32;
 /// Most reads ahead and writes of mapped pages that are under way.
 const BACKGROUND_MAX: u16 = 256;
 const WRITE_BYTES_MAX: u32 = 1 << 20;
 /// Programs write in pieces of this size, and each write is a request.
 const BLOCK_BYTES: u32 = 64 << 10;
-const WANTED: [InitFlags; 6] = [
+const WANTED: [InitFlags; 7] = [
+    // A directory's default list takes the place of the umask.
+    InitFlags::FUSE_DONT_MASK,
     InitFlags::FUSE_NO_OPEN_SUPPORT,
     InitFlags::FUSE_NO_OPENDIR_SUPPORT,
     InitFlags::FUSE_EXPLICIT_INVAL_DATA,
@@ -43,72 +42,26 @@ const WANTED: [InitFlags; 6] = [
 /// The offsets of `.` and `..` precede those of a listing.
 const DOTS: u64 = 2;
 
-/// The kernel's caches.
-pub(super) struct Kernel(fuser::Notifier);
-
-impl Kernel {
-    /// It waits for calls that are under way, and so possibly for home.
-    pub(super) fn invalidate(&self, stale: Vec<Effect>) {
-        for effect in stale {
-            // ENOENT: the kernel has nothing of it.
-            let _ = match effect {
-                Effect::StaleName(place) => self
-                    .0
-                    .inval_entry(INodeNo(place.dir.0), place.name.as_os_str()),
-                Effect::StaleAttr(id) => self.0.inval_inode(INodeNo(id.0), -1, 0),
-                Effect::StaleContent(id) => self.0.inval_inode(INodeNo(id.0), 0, 0),
-                Effect::Unspool(_) => Ok(()),
-            };
-        }
-    }
-}
-
-/// Starts the threads that answer on `device`. The user has these `ids` in the container.
-pub(super) fn serve(files: &Arc<Files>, device: OwnedFd, ids: Ids) -> anyhow::Result<Kernel> {
-    let mut config = fuser::Config::default();
-    config.n_threads = Some(super::cores().clamp(2, THREADS_MAX) as usize);
-    // The kernel admits only the user. It names that user by the id in the container.
-    let session = fuser::Session::from_fd(
-        Root {
-            files: Arc::clone(files),
-            ids,
-        },
-        device,
-        fuser::SessionACL::All,
-        config,
-    )
-    .context("serve the container's root")?;
-    let kernel = Kernel(session.notifier());
-    threads::spawn("fuse", move || {
-        _ = session
-            .run()
-            .inspect_err(|error| eprintln!("serve the container's root: {error}"))
-    })?;
-    Ok(kernel)
-}
-
-struct Root {
+/// Answers the requests of one connection.
+pub(super) struct Server {
     files: Arc<Files>,
+    /// The file that the kernel knows as the root.
+    root: NodeId,
     ids: Ids,
 }
 
-fn node(ino: INodeNo) -> NodeId {
-    NodeId(ino.0)
-}
-
-fn place(dir: INodeNo, name: &OsStr) -> Result<Place, Refusal> {
-    let name = Name::new(name.as_bytes()).ok_or(Refusal::Errno(libc::ENAMETOOLONG))?;
-    Ok(Place {
-        dir: node(dir),
-        name,
-    })
+fn new_mode(mode: u32, umask: u32) -> NewMode {
+    NewMode {
+        mode: mode as u16 & 0o7777,
+        umask: umask as u16,
+    }
 }
 
 fn errno(refusal: Refusal) -> Errno {
     match refusal {
         Refusal::Errno(errno) => Errno::from_i32(errno),
         Refusal::Denied(_) => Errno::EACCES,
-        Refusal::Miss(_) => Errno::EIO,
+        Refusal::Miss(_) | Refusal::Await(_) => Errno::EIO,
     }
 }
 
@@ -213,26 +166,32 @@ fn answer_xattr(reply: ReplyXattr, room: u32, value: Result<Vec<u8>, Refusal>) {
     }
 }
 
-/// Removes the bits that a change of a file's content removes, chmod(2).
-fn drop_privileges(replica: &mut Replica, id: NodeId) -> Result<(), Refusal> {
-    let mode = replica.attr(id)?.mode;
-    let kept = mode & !if mode & 0o010 == 0 { 0o4000 } else { 0o6000 };
-    match kept == mode {
-        true => Ok(()),
-        false => replica
-            .set_attr(
-                id,
-                SetAttr {
-                    mode: Some(kept),
-                    ..SetAttr::default()
-                },
-                clock::now(),
-            )
-            .map(drop),
+impl Server {
+    /// Returns the server for a connection with this `root`. The user has these `ids` in the container.
+    pub(super) fn new(files: &Arc<Files>, root: NodeId, ids: Ids) -> Server {
+        Server {
+            files: Arc::clone(files),
+            root,
+            ids,
+        }
     }
-}
 
-impl Root {
+    fn node(&self, ino: INodeNo) -> NodeId {
+        if ino == INodeNo::ROOT {
+            self.root
+        } else {
+            NodeId(ino.0)
+        }
+    }
+
+    fn place(&self, dir: INodeNo, name: &OsStr) -> Result<Place, Refusal> {
+        let name = Name::new(name.as_bytes()).ok_or(Refusal::Errno(libc::ENAMETOOLONG))?;
+        Ok(Place {
+            dir: self.node(dir),
+            name,
+        })
+    }
+
     /// Answers a call that knows all that it needs.
     fn at_once<T>(
         &self,
@@ -261,19 +220,14 @@ impl Root {
         &self,
         place: Result<Place, Refusal>,
         kind: Kind,
-        mode: u32,
+        mode: NewMode,
         target: Vec<u8>,
         reply: ReplyEntry,
     ) {
         self.files.make_room(0);
         self.entry(reply, move |replica| {
             replica
-                .create(
-                    &place.clone()?,
-                    (kind, mode as u16 & 0o7777),
-                    &target,
-                    clock::now(),
-                )
+                .create(&place.clone()?, (kind, mode), &target, clock::now())
                 .map(Some)
         });
     }
@@ -290,15 +244,27 @@ impl Root {
         );
     }
 
-    fn answer_attr(&self, reply: ReplyAttr, stat: Result<Stat, Refusal>) {
-        match stat {
-            Ok(stat) => reply.attr(&FOREVER, &attributes(&stat, self.ids)),
-            Err(refusal) => reply.error(errno(refusal)),
-        }
+    fn attr(
+        &self,
+        reply: ReplyAttr,
+        call: impl FnMut(&mut Replica) -> Result<Stat, Refusal> + Send + 'static,
+    ) {
+        let ids = self.ids;
+        self.files.serve(call, move |stat| match stat {
+            Ok(stat) => reply.attr(&FOREVER, &attributes(&stat, ids)),
+            Err(errno) => reply.error(Errno::from_i32(errno)),
+        });
     }
 }
 
-impl fuser::Filesystem for Root {
+fn answer_write(reply: ReplyWrite, write: Write, result: Result<(), Refusal>) {
+    match result {
+        Ok(()) => reply.written(write.bytes as u32),
+        Err(refusal) => reply.error(errno(refusal)),
+    }
+}
+
+impl fuser::Filesystem for Server {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         // An older kernel is only slower.
         WANTED
@@ -309,20 +275,50 @@ impl fuser::Filesystem for Root {
         Ok(())
     }
 
-    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let name = name.to_owned();
-        self.entry(reply, move |replica| {
-            replica.lookup(node(parent), name.as_bytes())
-        });
+    fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        if let Some(id) = mounts::wanted_file(request.pid(), name) {
+            return self.entry(reply, move |replica| replica.refer(id).map(Some));
+        }
+        let (dir, name) = (self.node(parent), name.to_owned());
+        self.entry(reply, move |replica| replica.lookup(dir, name.as_bytes()));
     }
 
     fn forget(&self, _: &Request, ino: INodeNo, count: u64) {
         self.files
-            .with(|state| state.replica.forget(node(ino), count));
+            .with(|state| state.replica.forget(self.node(ino), count));
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        self.answer_attr(reply, self.at_once(|replica| replica.stat(node(ino))));
+        let id = self.node(ino);
+        self.attr(reply, move |replica| replica.examine(id));
+    }
+
+    fn statx(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        _: Option<FileHandle>,
+        _: u32,
+        _: StatxMask,
+        reply: ReplyStatx,
+    ) {
+        let (id, ids) = (self.node(ino), self.ids);
+        self.files.serve(
+            move |replica| replica.examine(id),
+            move |stat| match stat {
+                Ok(stat) => {
+                    let btime = stat.born.map(system_time);
+                    reply.statx(
+                        &FOREVER,
+                        &StatxAttr {
+                            btime,
+                            ..attributes(&stat, ids).into()
+                        },
+                    )
+                }
+                Err(errno) => reply.error(Errno::from_i32(errno)),
+            },
+        );
     }
 
     fn setattr(
@@ -345,7 +341,8 @@ impl fuser::Filesystem for Root {
         reply: ReplyAttr,
     ) {
         self.files.make_room(0);
-        let changed = self.at_once(|replica| {
+        let id = self.node(ino);
+        self.attr(reply, move |replica| {
             let now = clock::now();
             let names_time = [atime, mtime]
                 .iter()
@@ -359,15 +356,14 @@ impl fuser::Filesystem for Root {
                 needs_owner: names_time || uid.or(gid).is_some(),
             };
             if drops_privileges {
-                drop_privileges(replica, node(ino))?;
+                replica.drop_privileges(id, now)?;
             }
-            replica.set_attr(node(ino), set, now)
+            replica.set_attr(id, set, now)
         });
-        self.answer_attr(reply, changed);
     }
 
     fn readlink(&self, _: &Request, ino: INodeNo, reply: ReplyData) {
-        match self.at_once(|replica| Ok(replica.attr(node(ino))?.target.clone())) {
+        match self.at_once(|replica| Ok(replica.attr(self.node(ino))?.target.clone())) {
             Ok(target) => reply.data(&target),
             Err(refusal) => reply.error(errno(refusal)),
         }
@@ -379,7 +375,7 @@ impl fuser::Filesystem for Root {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _: u32,
+        umask: u32,
         _: u32,
         _: Owner,
         reply: ReplyEntry,
@@ -390,7 +386,13 @@ impl fuser::Filesystem for Root {
             libc::S_IFSOCK => Kind::Socket,
             _ => return reply.error(Errno::EPERM),
         };
-        self.make(place(parent, name), kind, mode, Vec::new(), reply);
+        self.make(
+            self.place(parent, name),
+            kind,
+            new_mode(mode, umask),
+            Vec::new(),
+            reply,
+        );
     }
 
     fn mkdir(
@@ -399,14 +401,14 @@ impl fuser::Filesystem for Root {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _: u32,
+        umask: u32,
         _: Owner,
         reply: ReplyEntry,
     ) {
         self.make(
-            place(parent, name),
+            self.place(parent, name),
             Kind::Directory,
-            mode,
+            new_mode(mode, umask),
             Vec::new(),
             reply,
         );
@@ -422,9 +424,9 @@ impl fuser::Filesystem for Root {
         reply: ReplyEntry,
     ) {
         self.make(
-            place(parent, name),
+            self.place(parent, name),
             Kind::Symlink,
-            0o777,
+            new_mode(0o777, 0),
             target.as_os_str().as_bytes().to_vec(),
             reply,
         );
@@ -451,14 +453,14 @@ impl fuser::Filesystem for Root {
         _: &Request,
         parent: INodeNo,
         mode: u32,
-        _: u32,
+        umask: u32,
         _: i32,
         _: bool,
         _: Owner,
         reply: ReplyCreate,
     ) {
         match self.at_once(|replica| {
-            replica.create_unnamed(node(parent), mode as u16 & 0o7777, clock::now())
+            replica.create_unnamed(self.node(parent), new_mode(mode, umask), clock::now())
         }) {
             Ok(stat) => {
                 // The kernel removes one link from it.
@@ -477,24 +479,22 @@ impl fuser::Filesystem for Root {
     }
 
     fn link(&self, _: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let place = place(parent, name);
+        let (id, place) = (self.node(ino), self.place(parent, name));
         self.files.make_room(0);
         self.entry(reply, move |replica| {
-            replica
-                .link(node(ino), &place.clone()?, clock::now())
-                .map(Some)
+            replica.link(id, &place.clone()?, clock::now()).map(Some)
         });
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let place = place(parent, name);
+        let place = self.place(parent, name);
         self.change(reply, move |replica, now| {
             replica.remove(&place.clone()?, false, now)
         });
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let place = place(parent, name);
+        let place = self.place(parent, name);
         self.change(reply, move |replica, now| {
             replica.remove(&place.clone()?, true, now)
         });
@@ -511,7 +511,7 @@ impl fuser::Filesystem for Root {
         _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let (from, to) = (place(parent, name), place(new_parent, new_name));
+        let (from, to) = (self.place(parent, name), self.place(new_parent, new_name));
         self.change(reply, move |replica, now| {
             replica.rename(&from.clone()?, &to.clone()?, flags.bits(), now)
         });
@@ -538,7 +538,7 @@ impl fuser::Filesystem for Root {
     ) {
         chunks::read(
             &self.files,
-            node(ino),
+            self.node(ino),
             offset..offset + u64::from(size),
             |result| match result {
                 Ok(data) => reply.data(&data),
@@ -559,18 +559,26 @@ impl fuser::Filesystem for Root {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let is_append =
-            flags.0 & libc::O_APPEND != 0 && !how.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let (id, is_of_mapping) = (self.node(ino), how.contains(WriteFlags::FUSE_WRITE_CACHE));
+        let is_append = flags.0 & libc::O_APPEND != 0 && !is_of_mapping;
+        let write = Write {
+            offset: (!is_append).then_some(offset),
+            bytes: data.len() as u64,
+            is_of_mapping,
+        };
         if how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) {
-            // EPERM: it is another user's, and home's kernel removes them.
-            let _ = self.at_once(|replica| drop_privileges(replica, node(ino)));
+            // The write is refused for the same reason.
+            let _ = self.at_once(|replica| replica.drop_privileges(id, clock::now()));
         }
-        match self
-            .files
-            .write(node(ino), (!is_append).then_some(offset), data)
-        {
-            Ok(()) => reply.written(data.len() as u32),
-            Err(refusal) => reply.error(errno(refusal)),
+        match self.files.write(id, write, data) {
+            Err(Refusal::Await(seq)) => {
+                let (files, data) = (Arc::clone(&self.files), data.to_vec());
+                // Without a thread the reply is dropped, which fails the call.
+                let _ = threads::spawn("write", move || {
+                    answer_write(reply, write, files.write_after(seq, id, write, &data))
+                });
+            }
+            written => answer_write(reply, write, written),
         }
     }
 
@@ -584,32 +592,17 @@ impl fuser::Filesystem for Root {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let (id, end) = (node(ino), offset.saturating_add(length));
+        let (id, end) = (self.node(ino), offset.saturating_add(length));
         self.change(reply, move |replica, now| {
-            match mode & !libc::FALLOC_FL_KEEP_SIZE {
-                0 => {}
-                libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE => {
-                    replica.punch(id, offset..end, now)?
-                }
-                _ => return Err(Refusal::Errno(libc::EOPNOTSUPP)),
-            }
-            if mode & libc::FALLOC_FL_KEEP_SIZE == 0 && end > replica.attr(id)?.size {
-                replica.set_attr(
-                    id,
-                    SetAttr {
-                        size: Some(end),
-                        ..SetAttr::default()
-                    },
-                    now,
-                )?;
-            }
-            Ok(())
+            replica.allocate(id, offset..end, mode, now)
         });
     }
 
     fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.files
-            .sync(node(ino), Box::new(|_, result| answer_empty(reply, result)));
+        self.files.sync(
+            self.node(ino),
+            Box::new(|_, result| answer_empty(reply, result)),
+        );
     }
 
     fn fsyncdir(
@@ -632,7 +625,7 @@ impl fuser::Filesystem for Root {
         mut reply: ReplyDirectory,
     ) {
         // No entry is smaller than 32 bytes.
-        let (dir, count) = (node(ino), reply.remaining_capacity() / 32);
+        let (dir, count) = (self.node(ino), reply.remaining_capacity() / 32);
         let list = move |replica: &mut Replica| {
             let parent = replica.place(dir).map_or(dir, |place| place.dir);
             let dots = [(1, None, dir), (2, None, parent)]
@@ -661,7 +654,7 @@ impl fuser::Filesystem for Root {
     }
 
     fn statfs(&self, _: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        match self.at_once(|replica| replica.volume(node(ino))) {
+        self.files.measure(self.node(ino), |space| match space {
             Ok(of) => reply.statfs(
                 of.blocks,
                 of.blocks_free,
@@ -672,14 +665,14 @@ impl fuser::Filesystem for Root {
                 of.name_bytes_max,
                 of.block_bytes,
             ),
-            Err(refusal) => reply.error(errno(refusal)),
-        }
+            Err(errno) => reply.error(Errno::from_i32(errno)),
+        });
     }
 
     fn getxattr(&self, _: &Request, ino: INodeNo, name: &OsStr, room: u32, reply: ReplyXattr) {
         let value = self.at_once(|replica| {
             let value = replica
-                .attr(node(ino))?
+                .attr(self.node(ino))?
                 .xattrs
                 .get(serde_bytes::Bytes::new(name.as_bytes()));
             value
@@ -692,7 +685,7 @@ impl fuser::Filesystem for Root {
     fn listxattr(&self, _: &Request, ino: INodeNo, room: u32, reply: ReplyXattr) {
         let names = self.at_once(|replica| {
             Ok(replica
-                .attr(node(ino))?
+                .attr(self.node(ino))?
                 .xattrs
                 .keys()
                 .flat_map(|name| name.iter().copied().chain([0]))
@@ -711,16 +704,16 @@ impl fuser::Filesystem for Root {
         _: u32,
         reply: ReplyEmpty,
     ) {
-        let (name, value) = (name.to_owned(), value.to_vec());
+        let (id, name, value) = (self.node(ino), name.to_owned(), value.to_vec());
         self.change(reply, move |replica, now| {
-            replica.set_xattr(node(ino), name.as_bytes(), Some(&value), flags, now)
+            replica.set_xattr(id, name.as_bytes(), Some(&value), flags, now)
         });
     }
 
     fn removexattr(&self, _: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let name = name.to_owned();
+        let (id, name) = (self.node(ino), name.to_owned());
         self.change(reply, move |replica, now| {
-            replica.set_xattr(node(ino), name.as_bytes(), None, 0, now)
+            replica.set_xattr(id, name.as_bytes(), None, 0, now)
         });
     }
 }

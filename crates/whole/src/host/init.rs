@@ -4,7 +4,6 @@ use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 
 use anyhow::{Context, anyhow, bail};
@@ -13,15 +12,19 @@ use nix::sys::prctl;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use sys::limits;
 use sys::process::{self, Ids, Side};
 use sys::signal_sets::{self, Pending};
 
+use super::mounts::{self, Mounts, Wanted};
+use super::terminals::Terminals;
 use super::{calls, leader, network, root};
 use crate::wire::JobId;
 use crate::{local, threads};
 
-/// A signal that programs do not send.
+/// Signals that programs do not send. After the second the init hangs up on all processes, and ends with the last.
 const PARENT_IS_DEAD: Signal = Signal::SIGSTKFLT;
+pub(super) const HANG_UP: i32 = libc::SIGPWR;
 /// The kernel uses no lower id again.
 const PID_MIN: i32 = 300;
 /// `CAP_NET_ADMIN`, `CAP_NET_RAW` and `CAP_SYS_ADMIN`. With them a job of root could change the container's mounts and routes.
@@ -29,21 +32,27 @@ const WITHHELD: [u32; 3] = [12, 13, 21];
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum ToInit {
-    /// Its ids are mapped. The answer has the descriptor of `/dev/fuse`.
+    /// Its ids are mapped. The answer has the files of [`Mounted`](super::kernel::Mounted).
     Mount,
     /// The answer is [`FromInit::Entered`].
-    Enter { hostname: ByteBuf, pids: Vec<i32> },
-    /// Comes with the leader's socket.
-    Lead(JobId),
+    Enter {
+        hostname: ByteBuf,
+        pids: Vec<i32>,
+        device: u64,
+    },
+    /// Comes with a socket for [`mounts::Progress`], which the init closes when it is done.
+    Arrange(Vec<Wanted>),
+    /// A layer of `/dev/shm` has changed. Comes with such a socket, too.
+    Refresh,
+    /// Comes with the leader's socket. It has the numbers of home's terminals, and that of the job's.
+    Lead(JobId, Vec<u32>, Option<u32>),
 }
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum FromInit {
     Mounted,
     /// Comes with the files of [`Entered`](super::container::Entered).
-    Entered {
-        device: u64,
-    },
+    Entered,
     Failed(String),
     /// No process is left of the jobs up to this one.
     Empty(JobId),
@@ -51,7 +60,9 @@ pub(super) enum FromInit {
 
 /// Returns the exit code. The container's processes end with this one.
 pub(super) fn run(parent: &UnixStream, ids: Ids) -> i32 {
-    let Err(error) = prepare(parent, ids).and_then(|factory| serve(parent, &factory)) else {
+    let Err(error) =
+        prepare(parent, ids).and_then(|(factory, mounts)| serve(parent, &factory, mounts))
+    else {
         return 0;
     };
     // The parent may have ended.
@@ -59,18 +70,32 @@ pub(super) fn run(parent: &UnixStream, ids: Ids) -> i32 {
     1
 }
 
-/// Returns the socket on which the parent asks for sockets.
-fn prepare(parent: &UnixStream, ids: Ids) -> anyhow::Result<UnixStream> {
+/// Returns the socket on which the parent asks for sockets, and the mounts.
+fn prepare(parent: &UnixStream, ids: Ids) -> anyhow::Result<(UnixStream, Mounts)> {
     prctl::set_pdeathsig(Signal::SIGKILL)?;
     local::receive::<ToInit>(parent)?;
     // Jobs must not reach this machine's files through our descriptors.
     prctl::set_dumpable(false)?;
     prctl::set_name(c"homenode-init")?;
     process::discard(0..3)?;
-    let (place, device) = root::mount(ids)?;
-    local::send(parent, &FromInit::Mounted, &[device.as_fd()])?;
-    drop(device);
-    let (ToInit::Enter { hostname, pids }, _) = local::receive(parent)? else {
+    limits::raise(0, limits::RLIMIT_NOFILE, limits::UNLIMITED)?;
+    let (place, channel) = root::mount(ids)?;
+    local::send(
+        parent,
+        &FromInit::Mounted,
+        &[channel.as_fd(), mounts::locate(place)?.as_fd()],
+    )?;
+    drop(channel);
+    let fuse = mounts::locate("/dev/fuse")?;
+    let (
+        ToInit::Enter {
+            hostname,
+            pids,
+            device,
+        },
+        _,
+    ) = local::receive(parent)?
+    else {
         bail!("an unexpected order")
     };
     root::enter(place)?;
@@ -98,19 +123,16 @@ fn prepare(parent: &UnixStream, ids: Ids) -> anyhow::Result<UnixStream> {
         _ => anyhow!("install a seccomp filter: {error}"),
     })?;
     let (factory, of_parent) = UnixStream::pair()?;
-    let entered = FromInit::Entered {
-        device: std::fs::metadata("/")?.dev(),
-    };
     local::send(
         parent,
-        &entered,
+        &FromInit::Entered,
         &[
             File::open("/proc")?.as_fd(),
             calls.as_fd(),
             of_parent.as_fd(),
         ],
     )?;
-    Ok(factory)
+    Ok((factory, Mounts::new(fuse, device, ids)?))
 }
 
 /// Returns an id in the widest gap between home's `pids`, so that names such as `/tmp/work.$$` do not collide. Home's next processes
@@ -126,51 +148,63 @@ fn unused_pid(pids: &[i32], limit: i32, random: u64) -> i32 {
     start + width / 4 + (random % (width.max(2) as u64 / 2)) as i32
 }
 
-fn serve(parent: &UnixStream, factory: &UnixStream) -> anyhow::Result<()> {
+fn serve(parent: &UnixStream, factory: &UnixStream, mut mounts: Mounts) -> anyhow::Result<()> {
     signal_sets::ignore(0);
     signal_sets::block(u64::MAX);
-    let children = Pending::open(signal_sets::of(libc::SIGCHLD))?;
-    let orphaned = Pending::open(signal_sets::of(PARENT_IS_DEAD as i32))?;
+    let taken = [libc::SIGCHLD, PARENT_IS_DEAD as i32, HANG_UP];
+    let signals = Pending::open(taken.into_iter().map(signal_sets::of).sum())?;
     prctl::set_pdeathsig(PARENT_IS_DEAD)?;
-    let mut last = 0;
+    let (mut last, mut terminals, mut has_hung_up) = (0, Terminals::default(), false);
     loop {
-        let [order, request, _, death] = threads::poll(
-            [
-                parent.as_fd(),
-                factory.as_fd(),
-                children.as_fd(),
-                orphaned.as_fd(),
-            ]
-            .map(|fd| Some((fd, PollFlags::POLLIN))),
-            None,
-        );
-        if !death.is_empty() {
-            // This aborts the FUSE connection. A thread of the parent may wait for a call that nobody will answer, and keep it open.
-            let _ = nix::mount::umount2("/", nix::mount::MntFlags::MNT_FORCE);
-            return Ok(());
+        let files = [parent.as_fd(), factory.as_fd(), signals.as_fd()];
+        let [order, request, _] =
+            threads::poll(files.map(|fd| Some((fd, PollFlags::POLLIN))), None);
+        let mut reaps = false;
+        while let Some(signal) = signals.take() {
+            reaps = true;
+            if signal == PARENT_IS_DEAD as i32 {
+                // A thread of the parent may wait for a call that nobody will answer, and keep the connections open.
+                mounts.abort();
+                return Ok(());
+            } else if signal == HANG_UP {
+                has_hung_up = true;
+                // ESRCH: there is no process.
+                let _ = signal_sets::kill(-1, libc::SIGHUP)
+                    .and_then(|()| signal_sets::kill(-1, libc::SIGCONT));
+            }
         }
         if !request.is_empty() {
             network::make_socket(factory)?;
         }
-        if order.is_empty() && !request.is_empty() {
-            continue;
-        } else if !order.is_empty() {
-            let (ToInit::Lead(job), mut files) = local::receive(parent)? else {
-                bail!("an unexpected order")
-            };
+        if !order.is_empty() {
+            let (order, mut files) = local::receive(parent).inspect_err(|_| mounts.abort())?;
             let socket = UnixStream::from(files.pop().context("an order without its socket")?);
-            last = job;
-            match process::fork() {
-                Ok(Side::Child) => process::exit_now(leader::run(&socket)),
-                Ok(Side::Parent(_)) => {}
-                Err(error) => leader::refuse(&socket, format!("fork: {error}")),
+            match order {
+                ToInit::Arrange(wanted) => mounts.arrange(&wanted, &socket),
+                ToInit::Refresh => mounts.refresh_overlay(),
+                ToInit::Lead(job, of_home, own) => {
+                    (last, reaps) = (job, true);
+                    let master = terminals.update(of_home, own);
+                    match process::fork() {
+                        Ok(Side::Child) => {
+                            drop((mounts, terminals));
+                            process::exit_now(leader::run(&socket, master))
+                        }
+                        Ok(Side::Parent(_)) => {}
+                        Err(error) => leader::refuse(&socket, format!("fork: {error}")),
+                    }
+                }
+                _ => bail!("an unexpected order"),
             }
         }
-        children.take();
+        if !reaps {
+            continue;
+        }
         loop {
             match signal_sets::changed_child() {
-                Ok(Some(_)) => {}
+                Ok(Some(_)) => terminals.reserve(),
                 Ok(None) => break,
+                Err(_) if has_hung_up => return Ok(()),
                 Err(_) => break local::send(parent, &FromInit::Empty(last), &[])?,
             }
         }

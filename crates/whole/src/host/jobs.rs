@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -12,20 +13,21 @@ use anyhow::Context;
 use foldhash::HashMap;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::time::ClockId;
-use replica::{NodeId, Seq, Time};
+use replica::{Effect, Mount, NodeId, Replica, Seq, Time};
 use sys::thread::lock;
 
 use super::Services;
 use super::container::Container;
+use super::fetch;
 use super::files::Files;
-use super::fuse::Kernel;
 use super::init::{FromInit, ToInit};
 use super::leader::Report;
-use super::{fetch, upload};
+use super::shared_memory::{Layers, Pass};
 use crate::job::{Channel, Exit, FILES_MAX, Spec, Task};
-use crate::saved::Saved;
+use crate::saved::Purpose;
 use crate::sockets::News;
 use crate::stream::{self, End, Side, Stream};
+use crate::view::SHARED_MEMORY;
 use crate::wire::{Answer, Ending, Flow, JobId, StreamId, Ticket, ToHome};
 use crate::{clock, local, threads};
 
@@ -34,6 +36,7 @@ const LAST_BYTES_WITHIN: Duration = Duration::from_secs(10);
 
 pub(super) enum Order {
     Invalidate,
+    Mount(Vec<Mount>),
     /// With home's time.
     Start(JobId, Box<Spec>, Time),
     Stream(StreamId, Flow),
@@ -49,7 +52,6 @@ pub(super) enum Order {
 pub(super) struct Jobs {
     container: Container,
     files: Arc<Files>,
-    kernel: Kernel,
     services: Arc<Services>,
     streams: HashMap<StreamId, Arc<Stream>>,
     /// The thread of each job that home has not been told the end of.
@@ -57,6 +59,10 @@ pub(super) struct Jobs {
     /// The last job that home has sent, and the last that the init has got.
     received: JobId,
     started: JobId,
+    /// The id of home's mount at `/dev/shm`.
+    shared_memory: Option<u64>,
+    /// Why the container lacks some of home's mounts.
+    unmounted: Option<anyhow::Error>,
 }
 
 struct HostSide {
@@ -75,11 +81,15 @@ impl Side for HostSide {
 
     fn mark(&self) -> Seq {
         self.services.network.catch_up();
+        self.services.opens.report_before_output();
         match self.channel {
             // Progress is shown at once.
             Channel::Console | Channel::Input => 0,
             // No process is woken by it, so there is no hurry.
-            Channel::Log => lock(&self.services.files.state).replica.head(),
+            Channel::Log => {
+                self.services.files.mappings.write_back();
+                lock(&self.services.files.state).replica.head()
+            }
             Channel::Output | Channel::Duplex | Channel::Connection => {
                 self.services.files.barrier()
             }
@@ -110,7 +120,6 @@ impl Jobs {
     pub(super) fn new(
         container: Container,
         services: Arc<Services>,
-        kernel: Kernel,
         orders: mpsc::Sender<Order>,
     ) -> io::Result<Jobs> {
         let (init, keeper) = (container.socket.try_clone()?, Arc::clone(&services.keeper));
@@ -125,12 +134,13 @@ impl Jobs {
         Ok(Jobs {
             container,
             files: Arc::clone(&services.files),
-            kernel,
             services,
             streams: HashMap::default(),
             watchers: Vec::new(),
             received: 0,
             started: 0,
+            shared_memory: None,
+            unmounted: None,
         })
     }
 
@@ -138,7 +148,17 @@ impl Jobs {
     pub(super) fn run(mut self, inbox: mpsc::Receiver<Order>) {
         for order in &inbox {
             match order {
-                Order::Invalidate => self.kernel.invalidate(self.files.take_stale()),
+                Order::Invalidate => self.invalidate(),
+                Order::Mount(mounts) => {
+                    self.catch_up();
+                    self.unmounted = self.container.arrange(&mounts, &self.files).err();
+                    let replica = &lock(&self.files.state).replica;
+                    let found = mounts
+                        .iter()
+                        .find(|mount| replica.path(mount.node) == Path::new(SHARED_MEMORY));
+                    self.shared_memory =
+                        found.and_then(|mount| Some(replica.attr(mount.node).ok()?.mount));
+                }
                 Order::Start(job, spec, now) => {
                     self.received = job;
                     if let Err(error) = self.start(job, &spec, now) {
@@ -169,7 +189,7 @@ impl Jobs {
                 }
                 Order::Empty(job) if job == self.started => self.report_idle(),
                 Order::Empty(_) => {}
-                Order::Save => self.services.keeper.save_failed(),
+                Order::Save => _ = self.services.saver.save(),
                 Order::List => {
                     let (home, processes) = (
                         Arc::clone(&self.files.home),
@@ -192,6 +212,7 @@ impl Jobs {
         self.files.await_home(|_| after);
         // After a conflict home wants a file again.
         self.files.await_home(|replica| replica.last_refresh());
+        self.files.await_home(Replica::settle_spools);
         let connections = self.services.network.connections.all();
         let services = Arc::clone(&self.services);
         // Credits for the connections keep coming, and the last jobs are concluded at home.
@@ -201,7 +222,7 @@ impl Jobs {
                     Order::Stream(id, flow) => {
                         _ = (services.network.connections.get(id)).map(|it| it.receive(flow))
                     }
-                    Order::Save => services.keeper.save_failed(),
+                    Order::Save => _ = services.saver.save(),
                     _ => {}
                 }
             }
@@ -211,41 +232,68 @@ impl Jobs {
         }
     }
 
+    fn invalidate(&self) {
+        let stale = self.files.take_stale();
+        self.files.kernel.invalidate(&stale);
+        let state = lock(&self.files.state);
+        let is_shared_memory = |effect: &Effect| {
+            let id = match effect {
+                Effect::StaleName(place) => place.dir,
+                Effect::StaleContent(id) => *id,
+                Effect::StaleAttr(_) | Effect::Unspool(_) => return false,
+            };
+            state
+                .replica
+                .attr(id)
+                .is_ok_and(|attr| Some(attr.mount) == self.shared_memory)
+        };
+        if stale.iter().any(is_shared_memory) {
+            drop(state);
+            self.files.reconcile_shared_memory(Pass::Stamps);
+            self.container.refresh_shared_memory(&self.files);
+        }
+    }
+
     /// Lets the kernel show all that home has sent.
     fn catch_up(&self) {
         self.files.await_home(|replica| replica.last_refresh());
-        self.kernel.invalidate(self.files.take_stale());
+        self.invalidate();
     }
 
     fn report_idle(&mut self) {
         self.files.with(|state| state.is_busy = false);
         self.streams.retain(|_, stream| !stream.has_ended());
-        upload::report_used(&self.files);
         let connections = self.services.network.connections.all();
         connections.iter().for_each(|stream| stream.hang_up());
         let (jobs, after) = (self.received, self.services.conclude());
+        if lock(&self.files.shared_memory)
+            .as_mut()
+            .is_some_and(Layers::clear)
+        {
+            self.container.refresh_shared_memory(&self.files);
+        }
         self.files.home.send(&ToHome::Idle { jobs, after });
         let services = Arc::clone(&self.services);
         // Without the thread the memory stays in use, and the changes are saved only at the container's end.
         let _ = threads::spawn("idle", move || {
             services.files.chunks.flush();
-            services.keeper.secure(after);
+            services.saver.secure(after);
         });
     }
 
     fn start(&mut self, job: JobId, spec: &Spec, now: Time) -> anyhow::Result<()> {
         self.catch_up();
-        self.files.with(|state| {
-            if state.jobs == 0 {
-                state.replica.adopt();
-                state.temporary.clear();
-            }
-            state.temporary.extend(
-                spec.temporary_directories()
-                    .filter(|directory| directory.parent().is_some()),
+        if let Some(error) = &self.unmounted {
+            anyhow::bail!(
+                "give the container home's mounts: {error:#}; `mosctl containers --end` starts afresh"
             );
-        });
-        self.kernel.invalidate(self.files.take_stale());
+        }
+        let is_lone = self
+            .files
+            .with(|state| (state.jobs == 0).then(|| state.replica.adopt()))
+            .is_some();
+        self.services.saver.note_job(spec, is_lone);
+        self.invalidate();
         clock::await_time(ClockId::CLOCK_REALTIME, now)
             .map_err(|seconds| anyhow::anyhow!(clock::complaint(-seconds)))?;
         let (socket, of_leader) = UnixStream::pair()?;
@@ -257,14 +305,17 @@ impl Jobs {
         self.streams.retain(|_, stream| !stream.has_ended());
         let (mut streams, mut of_job) = (Vec::new(), Vec::new());
         for (index, (channel, (ours, theirs))) in (0..).zip(channels) {
+            let id = StreamId::Inherited(job, index);
             let side = HostSide {
                 services: Arc::clone(&self.services),
-                id: StreamId::Inherited(job, index),
+                id,
                 channel,
             };
             let stream = Stream::start(ours, channel, End::Host, side).context("start a thread")?;
-            self.streams
-                .insert(StreamId::Inherited(job, index), Arc::clone(&stream));
+            self.streams.insert(id, Arc::clone(&stream));
+            if channel == Channel::Log {
+                self.services.output_locks.add(&theirs, id, &stream)?;
+            }
             streams.push(stream);
             of_job.push(theirs);
         }
@@ -272,7 +323,11 @@ impl Jobs {
             (Arc::clone(&self.services), self.files.waits(), spec.clone());
         local::send(
             &self.container.socket,
-            &ToInit::Lead(job),
+            &ToInit::Lead(
+                job,
+                spec.terminals.clone(),
+                spec.terminal.and_then(|terminal| terminal.number),
+            ),
             &[of_leader.as_fd()],
         )
         .context("tell the container's init")?;
@@ -300,17 +355,21 @@ fn follow(
     spec: Spec,
     streams: Vec<OwnedFd>,
 ) -> (Result<Exit, String>, Vec<NodeId>) {
-    let (keeper, task) = (&services.keeper, spec.task);
-    let mut saved = Vec::new();
+    let (keeper, saver, task) = (&services.keeper, &services.saver, spec.task);
+    let mut saved = saver.shelf.take(Purpose::Cleanup);
+    let mut are_more_to_come = false;
     if task != Task::Command {
-        services.siblings.check(leader);
-        saved = keeper.shelf.take();
-        saved.truncate(FILES_MAX);
+        are_more_to_come = services.siblings.check(leader);
+        saver.save();
+        saved.extend(saver.shelf.take(Purpose::Cleanup));
+        saved.splice(..0, saver.shelf.take(Purpose::Changes));
+        (saved.iter()).for_each(|saved| saver.note_fetch(&saved.file));
     }
+    saved.truncate(FILES_MAX);
     let files = streams.iter().map(AsFd::as_fd);
     let files = Vec::from_iter(files.chain(saved.iter().map(|saved| saved.file.as_fd())));
     // If it fails, the leader's report says why.
-    let _ = local::send(leader, &spec, &files);
+    let _ = local::send(leader, &(&spec, are_more_to_come), &files);
     drop((spec, streams));
     let mut incomplete = Vec::new();
     let exit = loop {
@@ -320,9 +379,9 @@ fn follow(
                 // The next receive finds the leader's end.
                 let _ = local::send(leader, &(), &[]);
             }
-            Ok((Report::Ended(exit), _)) => break exit,
-            // The leader has been killed, as at the container's end.
-            Err(_) => {
+            Ok((Report::Ended(exit), _)) if !keeper.is_killing() => break exit,
+            // The job has been hung up on, or its leader has been killed.
+            _ => {
                 let exit = Exit {
                     status: libc::SIGKILL,
                     ..Exit::default()
@@ -332,13 +391,10 @@ fn follow(
         }
     };
     keeper.date_back(&incomplete);
-    if task != Task::Command {
-        // What home fails to make again is saved again.
+    if task != Task::Command || !saved.is_empty() {
         services.files.await_home(|replica| replica.barrier());
-        let is_done = exit.as_ref().is_ok_and(|exit| fetch::is_done(exit.status))
-            && !lock(&services.files.state).is_lost;
-        (saved.into_iter().filter(|_| is_done)).for_each(Saved::remove);
-        keeper.tell_saved(None);
+        let is_done = |exit: &Exit| task == Task::Command || fetch::is_done(exit.status);
+        saver.retire(saved, exit.as_ref().is_ok_and(is_done));
     }
     (exit, incomplete)
 }
@@ -356,7 +412,6 @@ fn conclude(
     files.upload_due.notify_one();
     let after = services.conclude();
     streams.iter().for_each(|stream| stream.flush());
-    upload::report_used(files);
     let (waited, misses) = files.waits();
     let ending = report.map(|exit| Ending {
         exit,

@@ -18,6 +18,7 @@ use sys::process::{self, Side};
 use sys::signal_sets::{self, Pending};
 
 use super::command;
+use super::fetch::Saved;
 use super::pty::Pty;
 use crate::console::{Console, FromLeader, ToLeader};
 use crate::job::{Exit, Source, Spec};
@@ -54,9 +55,10 @@ pub(super) fn refuse(socket: &UnixStream, why: String) {
     let _ = local::send(socket, &Report::Ended(Err(why)), &[]);
 }
 
-/// Takes the job's [`Spec`], streams and saved changes from `socket`, and runs it. Returns the exit code. All signals are blocked.
-pub(super) fn run(socket: &UnixStream) -> i32 {
-    match Leader::start(socket).and_then(|leader| leader.lead(socket)) {
+/// Takes the job's [`Spec`], streams and saved changes from `socket`, and runs it. Its terminal gets this `master`.
+/// Returns the exit code. All signals are blocked.
+pub(super) fn run(socket: &UnixStream, master: Option<File>) -> i32 {
+    match Leader::start(socket, master).and_then(|leader| leader.lead(socket)) {
         Ok(()) => 0,
         Err(error) => {
             refuse(socket, format!("{error:#}"));
@@ -81,9 +83,10 @@ fn reopen(path: &std::ffi::OsStr, flags: i32, offset: u64) -> anyhow::Result<Fil
 }
 
 impl Leader {
-    fn start(socket: &UnixStream) -> anyhow::Result<Leader> {
+    fn start(socket: &UnixStream, master: Option<File>) -> anyhow::Result<Leader> {
         nix::sys::prctl::set_name(c"homenode-leader")?;
-        let (spec, streams): (Spec, _) = local::receive(socket).context("receive the job")?;
+        let ((spec, are_more_to_come), streams): ((Spec, _), _) =
+            local::receive(socket).context("receive the job")?;
         let mut streams = streams.into_iter();
         let mut next_stream = || streams.next().context("a stream is missing");
         let console = Console::new(next_stream()?.into())?;
@@ -91,7 +94,7 @@ impl Leader {
         let pty = spec
             .terminal
             .as_ref()
-            .map(Pty::open)
+            .map(|terminal| Pty::open(terminal, master))
             .transpose()
             .context("make a pseudoterminal")?;
         std::env::set_current_dir(&spec.directory)
@@ -117,7 +120,10 @@ impl Leader {
                 }
             });
         }
-        let saved = Vec::from_iter(streams.map(File::from));
+        let saved = Saved {
+            files: streams.map(File::from).collect(),
+            are_more_to_come,
+        };
         // Both sides make the group, so that it exists whichever runs first. EACCES: the command has been executed.
         let enter_group = |pid: i32| _ = setpgid(Pid::from_raw(pid), Pid::from_raw(0));
         let command = match process::fork().context("fork")? {

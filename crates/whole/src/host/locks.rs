@@ -1,10 +1,9 @@
 //! Locks of home's files. Home locks a whole file before any process of the container gets a lock on it, and the host's kernel does
 //! the rest. That kernel does not report the release of the last lock, so a thread polls.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
@@ -16,6 +15,7 @@ use sys::thread::lock;
 
 use super::calls::{Call, Located, Verdict, error};
 use super::files::Files;
+use super::lock_calls::{self, Wanted};
 use super::questions::Questions;
 use crate::record::{self, Record};
 use crate::wire::Question;
@@ -65,13 +65,6 @@ struct Caller {
     ticks: Option<u64>,
 }
 
-/// What a call asks for.
-struct Wanted {
-    family: Family,
-    level: Level,
-    waits: bool,
-}
-
 impl Caller {
     fn may_be_in_call(&mut self, thread: i32) -> bool {
         let read = |name| proc_text::read(format!("/proc/{thread}/task/{thread}/{name}"));
@@ -96,19 +89,18 @@ impl Caller {
 }
 
 impl Held {
-    /// Returns the level that the container's processes need, and the file that it has been tested with.
-    fn needed(&self, family: Family) -> io::Result<(Level, File)> {
+    /// Returns the level that the container's processes need.
+    fn needed(&self, family: Family) -> io::Result<Level> {
         let file = File::open(by_proc(&self.file))?;
         let can_take = |operation| rustix::fs::flock(&file, operation).is_ok();
-        let level = match family {
+        Ok(match family {
             Family::Record => Record::whole(Level::Exclusive)
                 .obstacle(&file)?
                 .map_or(Level::Free, |_| self.level),
             Family::Flock if can_take(FlockOperation::NonBlockingLockExclusive) => Level::Free,
             Family::Flock if can_take(FlockOperation::NonBlockingLockShared) => Level::Shared,
             Family::Flock => Level::Exclusive,
-        };
-        Ok((level, file))
+        })
     }
 }
 
@@ -116,41 +108,6 @@ fn read_record(call: &Call<'_>) -> io::Result<Option<Record>> {
     let mut bytes = [0; record::BYTES];
     sys::vm::read_exact(call.thread(), call.argument(2), &mut bytes)?;
     Ok(Record::parse(bytes))
-}
-
-/// `None`: the call takes no lock, or the kernel refuses it.
-fn wanted(call: &Call<'_>) -> io::Result<Option<Wanted>> {
-    let command = call.argument(1) as i32;
-    if call.number() == libc::SYS_flock {
-        let level = match command & !libc::LOCK_NB {
-            libc::LOCK_SH => Level::Shared,
-            libc::LOCK_EX => Level::Exclusive,
-            _ => return Ok(None),
-        };
-        return Ok(Some(Wanted {
-            family: Family::Flock,
-            level,
-            waits: command & libc::LOCK_NB == 0,
-        }));
-    }
-    let Some(record) = read_record(call)?.filter(|record| record.level > Level::Free) else {
-        return Ok(None);
-    };
-    // The link has the permissions of its descriptor.
-    let mode = fs::symlink_metadata(call.link())
-        .or(Err(error(libc::EBADF)))?
-        .mode();
-    let level = match mode & libc::S_IWUSR != 0 {
-        // SQLite's readers write into shared memory, which cannot cross.
-        true => Level::Exclusive,
-        false if record.level == Level::Shared => Level::Shared,
-        false => return Ok(None),
-    };
-    Ok(Some(Wanted {
-        family: Family::Record,
-        level,
-        waits: [libc::F_SETLKW, libc::F_OFD_SETLKW].contains(&command),
-    }))
 }
 
 impl Locks {
@@ -176,21 +133,26 @@ impl Locks {
         Ok(locks)
     }
 
-    /// Serves flock(2) and fcntl(2).
-    pub(super) fn serve(self: &Arc<Self>, call: &Call<'_>) -> io::Result<Verdict> {
+    /// Serves flock(2) and fcntl(2). `otherwise` serves a change of the lock of a file that is not the replica's.
+    pub(super) fn serve(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        otherwise: impl FnOnce(&OwnedFd, &Wanted) -> io::Result<Verdict>,
+    ) -> io::Result<Verdict> {
         lock(&self.table).callers.remove(&call.thread());
-        let is_lockable =
-            |file: &Located| matches!(file.kind, FileType::RegularFile | FileType::Directory);
-        let file = || call.file().map(|file| file.filter(is_lockable));
-        let is_test = [libc::F_GETLK, libc::F_OFD_GETLK].contains(&(call.argument(1) as i32));
-        if call.number() == libc::SYS_fcntl && is_test {
-            return file()?.map_or(Ok(Verdict::Proceed), |file| self.test(call, file.id));
+        if lock_calls::is_test(call) {
+            let file = self.locate(call, &call.reopen(0)?)?;
+            return file.map_or(Ok(Verdict::Proceed), |file| self.test(call, file.id));
         }
-        let Some(wanted) = wanted(call)? else {
+        let is_record_freed = |it: &Wanted| (it.family, it.level) == (Family::Record, Level::Free);
+        let Some(wanted) = lock_calls::wanted(call)?.filter(|it| !is_record_freed(it)) else {
             return Ok(Verdict::Proceed);
         };
-        let Some(file) = file()? else {
-            return Ok(Verdict::Proceed);
+        let opened = call.reopen(0)?;
+        let file = match self.locate(call, &opened)? {
+            None => return otherwise(&opened, &wanted),
+            Some(_) if wanted.level == Level::Free => return Ok(Verdict::Proceed),
+            Some(file) => file,
         };
         let mut pause = PAUSE_MIN;
         while !self.admit(call, &file, &wanted)? {
@@ -205,6 +167,20 @@ impl Locks {
             pause = PAUSE_MAX.min(2 * pause);
         }
         Ok(Verdict::Proceed)
+    }
+
+    /// Returns the `file` of a call with the id under which home locks it, if home does.
+    fn locate(&self, call: &Call<'_>, file: &OwnedFd) -> io::Result<Option<Located>> {
+        let mut located = call.identify(file.try_clone()?)?;
+        if located.is_none()
+            && let Some(lower) = lock(&self.files.shared_memory)
+                .as_mut()
+                .and_then(|layers| layers.lock_file(file))
+        {
+            let file = file.try_clone()?;
+            located = call.identify(lower)?.map(|lower| Located { file, ..lower });
+        }
+        Ok(located.filter(|it| matches!(it.kind, FileType::RegularFile | FileType::Directory)))
     }
 
     /// Has home hold the lock that a call needs. `false`: a process at home has it.
@@ -338,12 +314,11 @@ impl Locks {
             if !is_due(held) || held.open_questions > 0 || awaited.contains(key) {
                 return true;
             }
-            if let Ok((level, file)) = held.needed(family)
+            if let Ok(level) = held.needed(family)
                 && level < held.level
             {
                 if held.level == Level::Exclusive && !std::mem::replace(&mut is_synced, true) {
-                    // What has been written into mappings enters the log. Its errors are reported by home.
-                    let _ = rustix::fs::syncfs(&file);
+                    self.files.mappings.write_back();
                 }
                 held.level = level;
                 self.files.unlock(

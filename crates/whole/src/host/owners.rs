@@ -1,10 +1,8 @@
 //! chown(2) to another user or group. The container has no such id, so its kernel would answer `EINVAL`. Programs such as fakeroot
 //! expect the `EPERM` that they get at home.
 
-use std::ffi::OsStr;
 use std::io;
-use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use sys::process::Ids;
 use sys::seccomp::watch::{Action, When};
@@ -51,10 +49,7 @@ fn find_file(call: &Call<'_>) -> io::Result<()> {
         libc::SYS_lchown => (libc::AT_FDCWD, 0, libc::AT_SYMLINK_NOFOLLOW),
         _ => (call.argument(0) as i32, 1, call.argument(4) as i32),
     };
-    let mut bytes = vec![0; libc::PATH_MAX as usize];
-    let count = sys::vm::read(call.thread(), call.argument(path), &mut bytes)?;
-    let end = bytes[..count].iter().position(|byte| *byte == 0);
-    let path = PathBuf::from(OsStr::from_bytes(&bytes[..end.ok_or(error(libc::EFAULT))?]));
+    let path = call.path(path)?;
     match path.as_os_str().is_empty() {
         true if flags & libc::AT_EMPTY_PATH == 0 => Err(error(libc::ENOENT)),
         true => call.file().map(drop),

@@ -73,11 +73,12 @@ fn type_of(name: &Name, mode: u16) -> Option<&[u8]> {
     (!is_library && !is_program).then_some(extension)
 }
 
-/// Returns home's version of a file that jobs have not written.
+/// Returns home's version of a file that jobs have not written, and that home sends unasked.
 fn unwritten(replica: &Replica, id: NodeId) -> Option<Version> {
+    let is_public = replica.attr(id).is_ok_and(|attr| !attr.is_private);
     replica
         .base(id)
-        .filter(|version| version.size > 0 && !replica.has_spool(id))
+        .filter(|version| version.size > 0 && is_public && !replica.has_spool(id))
 }
 
 impl Prefetch {

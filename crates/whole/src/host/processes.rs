@@ -3,6 +3,8 @@
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use foldhash::HashSet;
@@ -11,18 +13,59 @@ use rustix::fs::{AtFlags, CWD, StatxFlags};
 use sys::proc_text;
 use sys::proc_text::stat::{Field, Stat};
 
+use super::files::Files;
+use crate::threads;
 use crate::wire::Process;
 
 /// The unit of times in `/proc`, on x86-64.
 const TICK: Duration = Duration::from_millis(10);
+/// How long the mappings are waited for. A process that waits for the replica can keep them from being read.
+const MAPPINGS_WITHIN: Duration = Duration::from_secs(1);
 
 pub(super) struct Processes {
     proc: File,
+    files: Arc<Files>,
+    /// Whether a thread has been reading mappings for too long.
+    is_stuck: AtomicBool,
+}
+
+/// The inode numbers of the replica's regular files that processes have open.
+#[derive(Default)]
+pub(super) struct OpenFiles {
+    pub(super) all: HashSet<u64>,
+    pub(super) written: HashSet<u64>,
+    /// Whether the files that are only mapped are among them.
+    pub(super) is_complete: bool,
+}
+
+impl OpenFiles {
+    fn add(&mut self, ino: u64, is_written: bool) {
+        self.all.insert(ino);
+        self.written.extend(is_written.then_some(ino));
+    }
+}
+
+/// Returns device and inode number of a line of proc_pid_maps(5), and whether writes reach the file.
+fn mapped_file(line: &str) -> Option<(u64, u64, bool)> {
+    let mut fields = line.split_ascii_whitespace();
+    let (access, device) = (fields.nth(1)?, fields.nth(1)?);
+    let ino = fields.next()?.parse().ok().filter(|ino| *ino > 0)?;
+    let [major, minor] =
+        <[_; 2]>::from(device.split_once(':')?).map(|part| u32::from_str_radix(part, 16).ok());
+    Some((
+        rustix::fs::makedev(major?, minor?),
+        ino,
+        access.contains('w') && access.ends_with('s'),
+    ))
 }
 
 impl Processes {
-    pub(super) fn new(proc: File) -> Processes {
-        Processes { proc }
+    pub(super) fn new(proc: File, files: &Arc<Files>) -> Processes {
+        Processes {
+            proc,
+            files: Arc::clone(files),
+            is_stuck: false.into(),
+        }
     }
 
     /// Returns the directory of each process but the init.
@@ -33,37 +76,73 @@ impl Processes {
             .map(move |pid| (pid, format!("{proc}/{pid}")))
     }
 
-    /// Returns the inode numbers of the regular files that are open for writing, in all processes or in one `group`. It sends the
-    /// replica no request.
-    pub(super) fn open_for_writing(&self, group: Option<i32>) -> HashSet<u64> {
+    /// The same for one process `group`, or for all.
+    fn directories_of(&self, group: Option<i32>) -> impl Iterator<Item = String> {
         let group_of = |directory: &str| {
             let text = proc_text::read(format!("{directory}/stat")).ok()?;
             Stat::of(&text).get(Field::Group)
         };
-        let descriptors = self
-            .directories()
-            .filter(|(_, directory)| group.is_none() || group_of(directory) == group)
-            .filter_map(|(_, directory)| fs::read_dir(directory + "/fd").ok())
-            .flatten()
-            .flatten();
-        // The link has the permissions of its descriptor.
-        let writable = descriptors.filter(|link| {
-            link.metadata()
-                .is_ok_and(|meta| meta.mode() & libc::S_IWUSR != 0)
-        });
-        let files = writable.filter_map(|link| {
-            rustix::fs::statx(
-                CWD,
-                link.path(),
-                AtFlags::STATX_DONT_SYNC,
-                StatxFlags::TYPE | StatxFlags::INO,
-            )
-            .ok()
-        });
-        files
-            .filter(|file| u32::from(file.stx_mode) & libc::S_IFMT == libc::S_IFREG)
-            .map(|file| file.stx_ino)
-            .collect()
+        let all = self.directories().map(|(_, directory)| directory);
+        all.filter(move |directory| group.is_none() || group_of(directory) == group)
+    }
+
+    /// Returns the files that have descriptors, in all processes or in one `group`. It sends the replica no request.
+    pub(super) fn descriptors(&self, group: Option<i32>) -> OpenFiles {
+        let (mut open, devices) = (OpenFiles::default(), self.files.kernel.devices());
+        let tables = self
+            .directories_of(group)
+            .filter_map(|directory| fs::read_dir(directory + "/fd").ok());
+        for link in tables.flatten().flatten() {
+            let wanted = StatxFlags::TYPE | StatxFlags::INO;
+            if let Ok(file) = rustix::fs::statx(CWD, link.path(), AtFlags::STATX_DONT_SYNC, wanted)
+                && u32::from(file.stx_mode) & libc::S_IFMT == libc::S_IFREG
+                && devices.contains(&rustix::fs::makedev(file.stx_dev_major, file.stx_dev_minor))
+            {
+                // The link has the permissions of its descriptor.
+                open.add(
+                    file.stx_ino,
+                    link.metadata()
+                        .is_ok_and(|meta| meta.mode() & libc::S_IWUSR != 0),
+                );
+            }
+        }
+        open
+    }
+
+    /// The same with the files that are mapped.
+    pub(super) fn open_files(self: &Arc<Self>, group: Option<i32>) -> OpenFiles {
+        // In this order, because a program maps a file before it closes it.
+        let mut open = self.descriptors(group);
+        let (own, (sender, mapped)) = (Arc::clone(self), mpsc::channel());
+        let read = move || {
+            let (devices, mut found) = (own.files.kernel.devices(), HashSet::default());
+            for directory in own.directories_of(group) {
+                let text = proc_text::bytes(directory + "/maps").unwrap_or_default();
+                let text = String::from_utf8_lossy(&text);
+                found.extend(
+                    text.lines()
+                        .filter_map(mapped_file)
+                        .filter(|(device, ..)| devices.contains(device)),
+                );
+            }
+            // Nobody may wait any more.
+            let _ = sender.send(found);
+            own.is_stuck.store(false, SeqCst);
+        };
+        if !self.is_stuck.load(SeqCst) && threads::spawn("mappings", read).is_ok() {
+            let mapped = mapped.recv_timeout(MAPPINGS_WITHIN).or_else(|_| {
+                self.is_stuck.store(true, SeqCst);
+                mapped
+                    .try_recv()
+                    .inspect(|_| self.is_stuck.store(false, SeqCst))
+            });
+            open.is_complete = mapped.is_ok();
+            mapped
+                .into_iter()
+                .flatten()
+                .for_each(|(_, ino, is_written)| open.add(ino, is_written));
+        }
+        open
     }
 
     /// Whether the init has begun to exit, which kills all others.

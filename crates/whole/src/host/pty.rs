@@ -37,8 +37,10 @@ fn with_external_editing(mut modes: Modes) -> Modes {
 }
 
 impl Pty {
-    pub(super) fn open(home: &Terminal) -> io::Result<Pty> {
-        let (master, slave) = terminal::open_pair()?;
+    /// Uses the `master` that has the number of home's terminal, if that was free.
+    pub(super) fn open(home: &Terminal, master: Option<File>) -> io::Result<Pty> {
+        let master = master.map_or_else(terminal::open_master, Ok)?;
+        let slave = terminal::open_slave(&master)?;
         terminal::set_modes(&slave, with_external_editing(home.modes))?;
         terminal::set_size(&slave, home.size)?;
         if home.is_controlling {

@@ -24,6 +24,7 @@ const LINKS: [(&str, &str); 5] = [
     ("stderr", "/proc/self/fd/2"),
 ];
 const PLAIN: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV);
+pub(super) const FUSE_FLAGS: MsFlags = PLAIN.union(MsFlags::MS_NOATIME);
 const NO_TEXT: Option<&str> = None;
 
 fn mount_new(kind: &str, at: &str, flags: MsFlags, options: &str) -> nix::Result<()> {
@@ -48,7 +49,26 @@ fn refusal(what: &str, errno: Errno) -> anyhow::Error {
     )
 }
 
-/// Mounts a FUSE file system that only these ids may use. Returns its place, and the descriptor that serves it.
+/// Opens `/dev/fuse`, at this `path`.
+pub(super) fn open_fuse(path: &Path) -> std::io::Result<File> {
+    File::options().read(true).write(true).open(path)
+}
+
+/// Mounts a FUSE file system that only these ids may use, and that is served on this `channel`.
+pub(super) fn mount_fuse(channel: &File, at: &Path, ids: Ids) -> nix::Result<()> {
+    let (fd, Ids { uid, gid }) = (channel.as_raw_fd(), ids);
+    let options =
+        format!("fd={fd},rootmode=40000,user_id={uid},group_id={gid},default_permissions");
+    nix::mount::mount(
+        Some("home"),
+        at,
+        Some("fuse.homenode"),
+        FUSE_FLAGS,
+        Some(&*options),
+    )
+}
+
+/// Mounts the container's root for a user with these ids. Returns its place, and the descriptor that serves it.
 pub(super) fn mount(ids: Ids) -> anyhow::Result<(&'static str, File)> {
     nix::mount::mount(
         NO_TEXT,
@@ -58,7 +78,7 @@ pub(super) fn mount(ids: Ids) -> anyhow::Result<(&'static str, File)> {
         NO_TEXT,
     )
     .map_err(|errno| refusal("mount in a user namespace", errno))?;
-    let device = File::options().read(true).write(true).open("/dev/fuse").map_err(|error| match error.raw_os_error() {
+    let device = open_fuse("/dev/fuse".as_ref()).map_err(|error| match error.raw_os_error() {
         Some(libc::EACCES) => anyhow!("this user may not open /dev/fuse, until the administrator runs: chmod 666 /dev/fuse"),
         _ => anyhow!("open /dev/fuse: {error}; the administrator provides it by `modprobe fuse`, or by `docker run --device /dev/fuse`"),
     })?;
@@ -74,20 +94,8 @@ pub(super) fn mount(ids: Ids) -> anyhow::Result<(&'static str, File)> {
             errno.desc()
         )
     })?;
-    let options = format!(
-        "fd={},rootmode=40000,user_id={},group_id={},default_permissions",
-        device.as_raw_fd(),
-        ids.uid,
-        ids.gid
-    );
-    nix::mount::mount(
-        Some("home"),
-        place,
-        Some("fuse.homenode"),
-        PLAIN | MsFlags::MS_NOATIME,
-        Some(&*options),
-    )
-    .map_err(|errno| refusal("mount a FUSE file system", errno))?;
+    mount_fuse(&device, place.as_ref(), ids)
+        .map_err(|errno| refusal("mount a FUSE file system", errno))?;
     Ok((place, device))
 }
 

@@ -3,9 +3,10 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use anyhow::Context;
@@ -42,6 +43,28 @@ pub(super) struct Spool {
     shard: Arc<Shard>,
     /// The slot of each part of the file that has one.
     slots: Mutex<HashMap<u64, u64>>,
+    /// Whether a part of it has been [released](Self::release).
+    is_spent: AtomicBool,
+}
+
+/// Whether an error says that a disk or a quota is full.
+pub(super) fn is_full(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    )
+}
+
+impl Shard {
+    fn punch(&self, offset: u64, bytes: u64) {
+        // Where there are no holes, the next spool uses the room.
+        let _ = rustix::fs::fallocate(
+            &self.file,
+            FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
+            offset,
+            bytes,
+        );
+    }
 }
 
 impl Disk {
@@ -78,7 +101,14 @@ impl Disk {
         Arc::new(Spool {
             shard,
             slots: Mutex::default(),
+            is_spent: false.into(),
         })
+    }
+
+    /// Whether a `file` is on this file system.
+    pub(super) fn holds(&self, file: &File) -> bool {
+        let device = |file: &File| file.metadata().ok().map(|meta| meta.dev());
+        device(file) == device(&self.shards[0].file)
     }
 
     /// Whether the file system is nearly full.
@@ -90,7 +120,7 @@ impl Disk {
 }
 
 /// Splits so many `bytes` at `offset` by slots. Returns each part's number, its offset in the slot, and its range in the bytes.
-fn parts(offset: u64, bytes: usize) -> impl Iterator<Item = (u64, u64, std::ops::Range<usize>)> {
+fn parts(offset: u64, bytes: usize) -> impl Iterator<Item = (u64, u64, Range<usize>)> {
     let end = offset + bytes as u64;
     (offset / SLOT_BYTES..end.div_ceil(SLOT_BYTES)).map(move |part| {
         let (from, to) = (
@@ -121,8 +151,29 @@ impl Spool {
         })
     }
 
+    /// Frees the room of so many `bytes` at `offset`, which have been saved. Only [`read_rest`](Self::read_rest) works
+    /// then.
+    pub(super) fn release(&self, offset: u64, bytes: usize) {
+        self.is_spent.store(true, Relaxed);
+        for (part, within, range) in parts(offset, bytes) {
+            let slot = lock(&self.slots).get(&part).copied();
+            slot.inspect(|slot| {
+                self.shard
+                    .punch(slot * SLOT_BYTES + within, range.len() as u64)
+            });
+        }
+    }
+
     /// Reads bytes that have been written.
     pub(super) fn read(&self, room: &mut [u8], offset: u64) -> io::Result<()> {
+        self.read_rest(room, offset)?;
+        (!self.is_spent.load(Relaxed))
+            .then_some(())
+            .ok_or(io::ErrorKind::NotFound.into())
+    }
+
+    /// The same for bytes that have not been released.
+    pub(super) fn read_rest(&self, room: &mut [u8], offset: u64) -> io::Result<()> {
         parts(offset, room.len()).try_for_each(|(part, within, range)| {
             let slot = lock(&self.slots)
                 .get(&part)
@@ -138,13 +189,7 @@ impl Spool {
 impl Drop for Spool {
     fn drop(&mut self) {
         for (_, slot) in lock(&self.slots).drain() {
-            // Where there are no holes, the next spool uses the room.
-            let _ = rustix::fs::fallocate(
-                &self.shard.file,
-                FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
-                slot * SLOT_BYTES,
-                SLOT_BYTES,
-            );
+            self.shard.punch(slot * SLOT_BYTES, SLOT_BYTES);
             lock(&self.shard.slots).free.push(slot);
         }
     }

@@ -11,7 +11,6 @@ use sys::thread::lock;
 
 use super::Services;
 use super::files::{Files, State};
-use super::processes::Processes;
 use crate::threads;
 use crate::untold::NAMED_MAX;
 use crate::wire::{self, Batch, Progress, ToHome};
@@ -19,12 +18,10 @@ use crate::wire::{self, Batch, Progress, ToHome};
 /// An entry is sent after one to two of these.
 const TICK: Duration = Duration::from_millis(400);
 const BATCH_BYTES: u64 = 256 << 10;
-/// Most ids in one message.
-const USED_MAX: usize = 32 << 10;
 
 struct Upload {
     files: Arc<Files>,
-    processes: Arc<Processes>,
+    services: Arc<Services>,
     lane: Sender,
     next_tick: Instant,
     /// The log's head at the last tick, and at the one before.
@@ -35,11 +32,11 @@ struct Upload {
     progress: Progress,
 }
 
-pub(super) fn start(services: &Services, lane: Sender) -> io::Result<()> {
+pub(super) fn start(services: &Arc<Services>, lane: Sender) -> io::Result<()> {
     let keeper = Arc::clone(&services.keeper);
     let upload = Upload {
         files: Arc::clone(&services.files),
-        processes: Arc::clone(&services.processes),
+        services: Arc::clone(services),
         lane,
         next_tick: Instant::now(),
         young: 0,
@@ -52,13 +49,6 @@ pub(super) fn start(services: &Services, lane: Sender) -> io::Result<()> {
         tracing::debug!("send the changes of files home: {error:#}");
         keeper.lose_home();
     })
-}
-
-/// Tells home which of its files jobs have begun to use.
-pub(super) fn report_used(files: &Files) {
-    let used = lock(&files.state).replica.take_used();
-    used.chunks(USED_MAX)
-        .for_each(|used| files.home.send(&ToHome::Used(used.to_vec())));
 }
 
 impl Upload {
@@ -111,7 +101,7 @@ impl Upload {
         if let Some(unsent) = unsent.filter(|_| self.files.home.queued_bytes() == 0) {
             self.files.home.send(&unsent);
         }
-        report_used(&self.files);
+        self.services.opens.report_now_and_then();
         let waited = self.files.waits().0;
         let is_waiting = waited - std::mem::replace(&mut self.waited, waited) > TICK / 2;
         let progress = Progress {
@@ -135,13 +125,13 @@ impl Upload {
         let needs_writers = state.jobs > 0
             && (state.replica.unsent_entries() > 0 || state.replica.has_unfinished());
         drop(state);
-        let open = if needs_writers {
-            self.processes.open_for_writing(None)
-        } else {
-            HashSet::default()
+        let open = match needs_writers {
+            true => self.services.processes.open_files(None).written,
+            false => HashSet::default(),
         };
         // A file that is closed because its writer is killed must not be finished.
-        let open = Some(&open).filter(|_| !needs_writers || !self.processes.are_dying());
+        let are_dying = || self.services.keeper.is_killing() || self.services.processes.are_dying();
+        let open = Some(&open).filter(|_| !needs_writers || !are_dying());
         while self.send_batch(until, open)? < until {
             self.tick();
         }

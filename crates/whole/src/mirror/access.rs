@@ -1,4 +1,5 @@
-//! What `--confine` denies. Landlock enforces it for content and names, and the mirror for attributes and sockets.
+//! What a host is denied: [private](node::privacy) files that no call waits for, and all that `--confine` forbids.
+//! Landlock enforces the latter for content and names, and the mirror for attributes and sockets.
 
 use confine::hints::{Denial, Layout};
 use node::api::job_setup::Right;
@@ -8,6 +9,41 @@ use rustix::io::{Errno, Result};
 use super::{DEPTH_MAX, Mirror};
 
 impl Mirror {
+    /// Records the project of a job that works in `directory` with this `umask`.
+    pub(crate) fn add_project(&mut self, directory: &std::path::Path, umask: u32) {
+        self.privacy.add_project(directory, umask);
+    }
+
+    /// Whether a file is private under each name that the replica knows it by.
+    pub(super) fn is_private(&self, id: NodeId) -> bool {
+        let mode = |known: &super::Known| {
+            u32::from(known.mode)
+                | if known.listing.is_some() {
+                    libc::S_IFDIR
+                } else {
+                    libc::S_IFREG
+                }
+        };
+        let Ok(known) = self.known(id) else {
+            return true;
+        };
+        let is_private = |place: &replica::Place| {
+            let parent = |dir: &&super::Known| {
+                self.nodes
+                    .get(&dir.names.last().or(dir.former.as_ref())?.dir)
+            };
+            let above = std::iter::successors(self.nodes.get(&place.dir), parent);
+            self.privacy.is_private(
+                &self.path_at(place),
+                std::iter::once(known).chain(above).map(mode),
+            )
+        };
+        match &known.names[..] {
+            [] => known.former.as_ref().is_some_and(is_private),
+            names => names.iter().all(is_private),
+        }
+    }
+
     /// Returns what the job may not do with a file, by the name that it has got last.
     pub(super) fn denied(&self, id: NodeId) -> Denied {
         let Some(grants) = &self.grants else {

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{Seek, Write};
 use std::os::unix::fs::FileExt;
 
-use foldhash::{HashMap, HashSet};
+use foldhash::HashMap;
 use replica::{Change, Kind, NodeId, Place, Seen, Seq, Time, Update};
 use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags, RenameFlags, Timestamps, XattrFlags};
 use rustix::io::{Errno, Result};
@@ -12,16 +12,21 @@ use rustix::io::{Errno, Result};
 use super::content::errno;
 use super::create::New;
 use super::status::Status;
-use super::{Mirror, by_proc, is_of_container};
+use super::{Mirror, by_proc};
 use crate::clock::timestamps;
 
 /// The state of the batch that is being applied.
 #[derive(Default)]
 pub(super) struct Applying {
-    /// Files that it has changed. Their new stamps are no changes of home.
-    pub(super) changing: HashSet<NodeId>,
-    /// Files that it is done with, and their epochs then.
+    /// The files that the present change is about. Their new stamps are no changes of home.
+    pub(super) changing: Vec<NodeId>,
+    /// The files that it has changed, and their epochs then.
     changed: HashMap<NodeId, u32>,
+    /// The files that it has written while a process at home could do the same unseen.
+    shared: Vec<NodeId>,
+    /// The last entry that home has applied, and the last up to which it lacks nothing.
+    applied: Seq,
+    complete: Seq,
 }
 
 impl Applying {
@@ -31,8 +36,19 @@ impl Applying {
 }
 
 impl Mirror {
-    /// Applies changes, after which home has the log up to `reached`. Those that fail become [problems](Self::take_problems).
-    pub(crate) fn apply(&mut self, changes: Vec<Change>, reached: Seq) {
+    /// Applies changes, after which home has the log up to `reached`. Those that fail become
+    /// [problems](Self::take_problems). Returns the entry up to which others may learn of the job's state.
+    pub(crate) fn apply(&mut self, changes: Vec<Change>, reached: Seq) -> Seq {
+        self.apply_with(changes, reached, |_| Ok(()))
+    }
+
+    /// The same. `admit` is called before each change, which fails as that does.
+    pub(crate) fn apply_with(
+        &mut self,
+        changes: Vec<Change>,
+        reached: Seq,
+        mut admit: impl FnMut(&Change) -> Result<()>,
+    ) -> Seq {
         self.catch_up();
         let mut afterwards = Vec::new();
         for change in changes {
@@ -41,65 +57,81 @@ impl Mirror {
                 Change::RefreshName(_) | Change::RefreshFile(_) | Change::Unlock { .. } => {
                     afterwards.push(change)
                 }
-                _ if self.follows_failure(&change) => {}
+                Change::Attempt(seq, attempt) => {
+                    let verdict = self.attempt(attempt, &mut admit);
+                    self.updates.push(Update::Attempted(seq, verdict));
+                }
+                _ if self.holds_back(&change) => {}
                 _ => {
-                    if let Err(errno) = self.make(&change) {
+                    if let Err(errno) = admit(&change).and_then(|()| self.make(&change)) {
                         self.fail(&change, errno);
                     }
                 }
             }
+            self.end_change();
         }
-        self.applied = self.applied.max(reached);
-        self.updates.push(Update::Applied(self.applied));
+        self.applying.applied = self.applying.applied.max(reached);
+        self.updates.push(Update::Applied(self.applying.applied));
         self.settle();
         for change in afterwards {
             // ESTALE: the replica has been told that the file or its directory is gone.
             let _ = self.make(&change);
         }
+        if !self.conflicts.awaits_content() {
+            self.applying.complete = self.applying.applied;
+        }
+        self.applying.complete
     }
 
-    /// Takes the stamps of the files that the batch has changed.
+    /// Tells the replica what the batch has left its files and their mounts with.
     pub(super) fn settle(&mut self) {
-        self.close_writers();
-        let mut changed = std::mem::take(&mut self.applying.changed);
-        let epoch = |id: &NodeId| Some((*id, self.nodes.get(id)?.epoch));
-        changed.extend(self.applying.changing.iter().filter_map(epoch));
-        for (id, epoch) in changed {
+        self.update_journal();
+        self.end_change();
+        for id in std::mem::take(&mut self.applying.shared) {
+            // ESTALE: the replica has been told that the file is gone.
+            let _ = self.renew(id);
+        }
+        let mut mounts = HashMap::default();
+        for (id, epoch) in std::mem::take(&mut self.applying.changed) {
             if let Ok(status) = self.restat(id)
                 && let Ok(found) = self.describe(id, &status)
-                && found.epoch == epoch
             {
-                self.updates.push(Update::Settled(id, found.attr));
+                mounts.insert(found.attr.mount, id);
+                self.updates
+                    .extend((found.epoch == epoch).then_some(Update::Settled(id, found.attr)));
             }
         }
-        self.applying.changing.clear();
+        mounts
+            .into_values()
+            .for_each(|id| _ = self.describe_mount(id));
     }
 
-    /// Takes the stamp of a file now. What happens to it during the rest of the batch is home's change.
-    fn end_change(&mut self, id: NodeId) {
-        // ESTALE: the replica has been told that the file is gone.
-        let _ = self.restat(id);
-        if self.applying.changing.remove(&id)
-            && let Some(known) = self.nodes.get(&id)
-        {
-            self.applying.changed.insert(id, known.epoch);
+    /// Takes the stamps of the files that have just been changed. What happens to them from now on is home's change.
+    fn end_change(&mut self) {
+        while let Some(id) = self.applying.changing.last().copied() {
+            // ESTALE: the replica has been told that the file is gone.
+            let _ = self.restat(id);
+            self.applying.changing.pop();
+            self.applying
+                .changed
+                .extend(self.nodes.get(&id).map(|known| (id, known.epoch)));
         }
     }
 
-    /// Looks for home's changes of a file, before the batch changes it.
+    /// Looks for home's changes of a file, before the job's change is made.
     pub(super) fn begin_change(&mut self, id: NodeId) -> Result<()> {
         if !self.applying.is_changing(id) {
             self.restat(id)?;
             self.check_writable(id)?;
-            self.applying.changing.insert(id);
-            self.watches.audited.insert(id);
+            self.applying.changing.push(id);
+            self.audit(id);
         }
         Ok(())
     }
 
     /// The same for a name and its directory. Returns the file that has the name.
     pub(super) fn begin_change_at(&mut self, place: &Place) -> Result<Option<NodeId>> {
-        if is_of_container(place) {
+        if self.is_of_container(place) {
             return Err(Errno::BUSY);
         }
         self.begin_change(place.dir)?;
@@ -112,7 +144,7 @@ impl Mirror {
             .is_ok_and(|known| known.written > file.epoch)
     }
 
-    fn make(&mut self, change: &Change) -> Result<()> {
+    pub(super) fn make(&mut self, change: &Change) -> Result<()> {
         match change {
             Change::Create {
                 place,
@@ -174,14 +206,22 @@ impl Mirror {
                 self.change_xattr(*node, name, value.as_ref().map(|value| &value[..]))
             }
             Change::Times { file, atime, mtime } => {
-                self.set_times(*file, *atime, *mtime)?;
-                self.unfinished.end(file.node);
-                self.end_change(file.node);
-                Ok(())
+                if self.conflicts.defers(change) {
+                    return Ok(());
+                }
+                let set = self.set_times(*file, *atime, *mtime);
+                self.finish_file(file.node);
+                set
             }
+            Change::Resent(id) => match self.conflicts.end_resending(*id) {
+                Some(times) if !self.failures.is_damaged(*id) => self.make(&times),
+                _ => Ok(()),
+            },
+            Change::Attempt(..) => Err(Errno::INVAL),
             Change::Sync(id) => self.sync(*id),
             Change::Unlock { node, lock } => {
                 self.locks.lower(*node, *lock);
+                self.unfinished.closed.insert(*node);
                 Ok(())
             }
             Change::RefreshName(place) => self.announce(place),
@@ -254,10 +294,9 @@ impl Mirror {
         if !was_last {
             return;
         }
-        self.unfinished.writers.remove(&id);
-        self.unfinished.end(id);
+        self.finish_file(id);
         self.applying.changed.remove(&id);
-        self.applying.changing.remove(&id);
+        self.applying.changing.retain(|other| *other != id);
         self.orphans.remove(&id);
         self.open_directories.remove(&id);
         match self.readers.is_kept(id) {
@@ -321,13 +360,9 @@ impl Mirror {
                 flags,
             )
         };
-        // The journal names files by their paths.
-        let moves_unfinished = [id]
-            .into_iter()
-            .chain(other)
-            .any(|id| self.unfinished.has(id) || self.listing(id).is_ok());
-        if moves_unfinished {
-            self.close_writers();
+        self.expect_rename(id, (from, &to));
+        if let Some(other) = other.filter(|_| is_exchange) {
+            self.expect_rename(other, (&to, from));
         }
         match rename(flags) {
             // NFS takes no flags.
@@ -339,8 +374,8 @@ impl Mirror {
         other
             .filter(|_| !is_exchange)
             .inspect(|other| self.forget_removed(*other, was_last));
-        if moves_unfinished {
-            self.close_writers();
+        if self.unfinished.has(id) || self.listing(id).is_ok() || is_exchange {
+            self.update_journal();
         }
         Ok(())
     }
@@ -371,24 +406,35 @@ impl Mirror {
         rustix::fs::chmod(by_proc(&fd), mode).and(done)
     }
 
-    fn writer(&mut self, file: Seen, is_append: bool) -> Result<&File> {
+    /// Returns a file that is about to be written. `takes_any`: the write fits whatever home has written.
+    pub(super) fn writer(&mut self, file: Seen, takes_any: bool) -> Result<&File> {
         let id = file.node;
         match self.begin_change(id) {
             Err(Errno::STALE) => self.divert_content(file)?,
-            Ok(()) if !is_append && self.is_outdated(file) => self.divert_content(file)?,
+            Ok(()) if !takes_any && self.is_outdated(file) => self.divert_content(file)?,
             begun => begun?,
         }
-        let was_writing = self.unfinished.is_writing(id);
-        if !self.unfinished.writers.contains_key(&id) {
-            self.prepare_writer();
+        if !self.unfinished.has_writer(id) {
+            let reader = self.open_file(id, OFlags::RDONLY);
+            let is_shared = reader.is_ok_and(|reader| self.has_other_writer(id, &reader));
             let opened = self.as_owner(id, |mirror| mirror.open_file(id, OFlags::WRONLY))?;
-            self.unfinished.writers.insert(id, opened);
+            self.unfinished.add_writer(id, opened, is_shared);
         }
         // A file that has home's appends, too, must not hide them behind an old date.
-        if !was_writing && !self.is_outdated(file) {
+        if !self.unfinished.is_writing(id) && !self.is_outdated(file) {
             self.unfinished.begin(id, self.path(id));
         }
-        self.unfinished.writers.get(&id).ok_or(Errno::BADF)
+        if self.unfinished.is_shared(id) && !self.applying.shared.contains(&id) {
+            self.applying.shared.push(id);
+        }
+        self.note_written(id);
+        self.unfinished.writer(id).ok_or(Errno::BADF)
+    }
+
+    /// Closes a file that the job is done with.
+    pub(super) fn finish_file(&mut self, id: NodeId) {
+        self.unfinished.end(id);
+        self.unfinished.close(id);
     }
 
     fn append(&mut self, file: Seen, offset: u64, data: &[u8]) -> Result<()> {
@@ -434,7 +480,7 @@ impl Mirror {
     }
 
     fn change_xattr(&mut self, id: NodeId, name: &[u8], value: Option<&[u8]>) -> Result<()> {
-        if !name.starts_with(b"user.") {
+        if !replica::is_shown_xattr(name) {
             return Err(Errno::OPNOTSUPP);
         }
         let fd = self.open_path(id)?;
@@ -479,18 +525,13 @@ impl Mirror {
     }
 
     fn sync(&mut self, id: NodeId) -> Result<()> {
-        let opened = match self.unfinished.writers.get(&id) {
+        let opened = match self.unfinished.writer(id) {
             Some(writer) => writer.try_clone().map_err(errno),
             None if self.listing(id).is_ok() => self.open_listing(id).map(File::from),
             None => self
                 .open_file(id, OFlags::RDONLY)
                 .or_else(|_| self.open_file(id, OFlags::WRONLY)),
         };
-        // Home has time for changes of its own meanwhile.
-        self.close_writers();
-        Vec::from_iter(self.applying.changing.iter().copied())
-            .into_iter()
-            .for_each(|id| self.end_change(id));
         match opened {
             Err(Errno::STALE) => Ok(()),
             opened => opened?.sync_all().map_err(errno),

@@ -1,7 +1,6 @@
-//! Changes that home cannot make as the job has made them. Home's files stay, and the user is told.
+//! Changes that meet one of home's. Home's files stay, the job's get other names, and the user is told.
 
 use std::fs::File;
-use std::os::fd::AsFd;
 
 use foldhash::{HashMap, HashSet};
 use replica::{Change, Name, NodeId, Place, Seen, Update};
@@ -22,18 +21,43 @@ const STEM_BYTES_MAX: usize = 160;
 pub(super) struct Conflicts {
     /// Where a file is that the job has at another place.
     diverted: HashMap<(Place, NodeId), Place>,
-    /// Files that home lacks, or has only a part of.
-    damaged: HashSet<NodeId>,
-    /// Files and names that differ from the job's, because a change has failed. The job keeps its view until it ends.
-    failed: HashSet<NodeId>,
-    failed_places: HashSet<Place>,
-    /// Whether the replica has been told of a failure.
-    has_unmade: bool,
+    /// The diverted files whose content the host has been asked for again.
+    resending: HashMap<NodeId, Resending>,
+    /// Files and names that differ from the job's. The job keeps its view until it ends.
+    pub(super) differing: HashSet<NodeId>,
+    pub(super) differing_places: HashSet<Place>,
     problems: Vec<String>,
     untold: usize,
 }
 
+#[derive(Default)]
+struct Resending {
+    requests: u32,
+    /// The last change of its times. It would finish the file too early.
+    times: Option<Change>,
+}
+
 impl Conflicts {
+    /// Whether a diverted file still lacks content.
+    pub(super) fn awaits_content(&self) -> bool {
+        !self.resending.is_empty()
+    }
+
+    /// Takes over a change of `times`, if its file still lacks content.
+    pub(super) fn defers(&mut self, times: &Change) -> bool {
+        let resending = times.subject().and_then(|id| self.resending.get_mut(&id));
+        resending
+            .map(|resending| resending.times = Some(times.clone()))
+            .is_some()
+    }
+
+    /// Records that a file has been sent again. Returns the change that has been [deferred](Self::defers) for that.
+    pub(super) fn end_resending(&mut self, id: NodeId) -> Option<Change> {
+        let resending = self.resending.get_mut(&id)?;
+        resending.requests -= 1;
+        (resending.requests == 0).then(|| self.resending.remove(&id)?.times)?
+    }
+
     /// Returns where a file is that the job takes away from `place`.
     pub(super) fn follow(&mut self, place: &Place, id: NodeId) -> Place {
         let place = place.clone();
@@ -45,7 +69,7 @@ impl Conflicts {
 
     /// Returns the number of records.
     pub(super) fn len(&self) -> usize {
-        self.diverted.len() + self.failed.len() + self.failed_places.len()
+        self.diverted.len() + self.differing.len() + self.differing_places.len()
     }
 
     pub(super) fn report(&mut self, problem: String) {
@@ -66,21 +90,6 @@ pub(crate) fn conflict_names(name: &[u8], host: &str) -> impl Iterator<Item = Na
     })
 }
 
-/// Returns the file and the names that a change is about, and a verb for it.
-fn subject(change: &Change) -> Option<(NodeId, Vec<&Place>, &'static str)> {
-    let (places, verb) = match change {
-        Change::Create { place, .. } => (vec![place], "create"),
-        Change::Link { place, .. } => (vec![place], "link"),
-        Change::Remove { place, .. } => (vec![place], "remove"),
-        Change::Rename { from, to, .. } => (vec![from, to], "rename"),
-        Change::Mode { .. } | Change::Xattr { .. } => (Vec::new(), "change the attributes of"),
-        Change::Times { .. } => (Vec::new(), "set the times of"),
-        Change::Sync(_) => (Vec::new(), "sync"),
-        _ => (Vec::new(), "write"),
-    };
-    Some((change.subject()?, places, verb))
-}
-
 impl Mirror {
     /// Returns a line for each conflict and failure since the last call.
     pub(crate) fn take_problems(&mut self) -> Vec<String> {
@@ -94,69 +103,11 @@ impl Mirror {
         problems
     }
 
-    /// Whether a change builds on one that has failed. It is left out: a damaged file must not replace a sound one, or look finished.
-    pub(super) fn follows_failure(&mut self, change: &Change) -> bool {
-        let damaged = &self.conflicts.damaged;
-        let Some((id, places, _)) = subject(change).filter(|_| !damaged.is_empty()) else {
-            return false;
-        };
-        let is_removal = matches!(change, Change::Remove { .. }) && self.nodes.contains_key(&id);
-        let follows = damaged.contains(&id) && !is_removal
-            || places.iter().any(|place| damaged.contains(&place.dir));
-        if follows {
-            self.leave_out(change, id, &places);
-        }
-        follows
-    }
-
-    /// Records that a change of file `id` and of these `places` has not been made.
-    fn leave_out(&mut self, change: &Change, id: NodeId, places: &[&Place]) {
-        if matches!(
-            change,
-            Change::Create { .. }
-                | Change::Truncate { .. }
-                | Change::Write { .. }
-                | Change::Punch { .. }
-        ) {
-            self.conflicts.damaged.insert(id);
-        }
-        self.conflicts.failed.insert(id);
-        self.conflicts.has_unmade = true;
-        self.updates.push(Update::Failed(id));
-        self.conflicts
-            .failed_places
-            .extend(places.iter().copied().cloned());
-    }
-
-    pub(super) fn fail(&mut self, change: &Change, errno: Errno) {
-        let Some((id, places, verb)) = subject(change) else {
-            return;
-        };
-        let path = places
-            .first()
-            .map_or_else(|| self.path(id), |place| self.path_at(place));
-        let why = match errno {
-            Errno::STALE => "it or its directory has been removed or replaced at home",
-            _ => nix::errno::Errno::from_raw(errno.raw_os_error()).desc(),
-        };
-        self.conflicts.report(format!(
-            "cannot {verb} {} as the job has done: {why}",
-            path.display()
-        ));
-        self.leave_out(change, id, &places);
-    }
-
-    /// Whether a change has failed that is not withdrawn yet.
-    pub(crate) fn has_unmade(&self) -> bool {
-        self.conflicts.has_unmade
-    }
-
-    /// Replaces the job's view of failed changes with home's. The host saves them first.
+    /// Replaces the job's view of conflicts and failed changes with home's. The host saves the latter first.
     pub(crate) fn withdraw_failures(&mut self) {
-        let has_unmade = std::mem::take(&mut self.conflicts.has_unmade);
-        self.updates.extend(has_unmade.then_some(Update::Withdrawn));
-        let failed = std::mem::take(&mut self.conflicts.failed);
-        let places = std::mem::take(&mut self.conflicts.failed_places);
+        self.end_failures();
+        let failed = std::mem::take(&mut self.conflicts.differing);
+        let places = std::mem::take(&mut self.conflicts.differing_places);
         let named = HashSet::from_iter(
             places
                 .iter()
@@ -176,7 +127,6 @@ impl Mirror {
         places.iter().for_each(|place| _ = self.announce(place));
         failed.into_iter().for_each(|id| _ = self.refresh(id));
         self.conflicts.diverted.clear();
-        self.conflicts.damaged.clear();
     }
 
     /// Refuses to remove what home has changed.
@@ -186,7 +136,7 @@ impl Mirror {
             "{} is not removed as the job has done: it has been changed at home meanwhile",
             path.display()
         ));
-        self.conflicts.failed_places.insert(place.clone());
+        self.conflicts.differing_places.insert(place.clone());
         Ok(())
     }
 
@@ -208,7 +158,7 @@ impl Mirror {
                     .diverted
                     .insert((place.clone(), id), beside.clone());
                 self.conflicts
-                    .failed_places
+                    .differing_places
                     .extend([place.clone(), beside.clone()]);
                 return Ok(beside);
             }
@@ -256,7 +206,7 @@ impl Mirror {
         let dir = self.open_directory(beside.dir)?;
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let mode = Mode::from_raw_mode(mode.into());
-        self.close_writers();
+        self.unfinished.close(id);
         self.unfinished.begin(id, self.path_at(&beside));
         let copy = rustix::fs::openat(&dir, beside.name.as_bytes(), flags, mode).and_then(|copy| {
             let mut copy = File::from(copy);
@@ -275,13 +225,15 @@ impl Mirror {
         names.iter().for_each(|name| self.set_entry(name, None));
         self.release(id);
         self.unfinished.begin(id, self.path_at(&beside));
-        self.add(Some(id), &Status::at(dir.as_fd(), &beside.name)?);
+        let status = self.mounts.status_of(&copy)?;
+        self.add(Some(id), &status);
         self.known_mut(id)?.epoch = file.epoch;
         self.set_entry(&beside, Some(id));
         self.begin_change(id)?;
-        self.unfinished.writers.insert(id, copy);
+        self.unfinished.add_writer(id, copy, false);
         self.updates.push(Update::Diverted(id));
-        self.conflicts.failed.insert(id);
+        self.conflicts.differing.insert(id);
+        self.conflicts.resending.entry(id).or_default().requests += 1;
         // Home's file gets a new id.
         names.iter().try_for_each(|name| self.announce(name))
     }

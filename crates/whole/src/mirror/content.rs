@@ -4,14 +4,14 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 use nix::time::ClockId;
 use replica::{CHUNK_BYTES, Kind, NodeId, Time};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::{Errno, Result};
 
 use super::Mirror;
-use super::status::Status;
+use crate::wire::Chunk;
 
 /// Most files that are held open without the replica's request.
 const OPEN_MAX: usize = 256;
@@ -21,9 +21,12 @@ const KEPT_MAX: usize = 16 << 10;
 /// Open files. A job goes on reading them when their names are gone.
 #[derive(Default)]
 pub(super) struct Readers {
-    /// Those of which the replica has a part.
-    partial: HashMap<NodeId, File>,
+    /// Those of which the replica has a part, or that a process has open.
+    recent: HashMap<NodeId, File>,
+    /// Those whose names a job has removed.
     kept: HashMap<NodeId, File>,
+    /// The private files that a call has waited for.
+    demanded: HashSet<NodeId>,
 }
 
 impl Readers {
@@ -32,7 +35,7 @@ impl Readers {
     }
 
     pub(super) fn close(&mut self, id: NodeId) {
-        self.partial.remove(&id);
+        self.recent.remove(&id);
         self.kept.remove(&id);
     }
 }
@@ -50,6 +53,24 @@ fn await_next_tick(ctime: Time) {
     {
         std::thread::sleep(Duration::from_millis(1));
     }
+}
+
+/// Returns chunk `index` of a file of this `size`, as far as the file still has it.
+pub(super) fn read_chunk(file: &File, index: u64, size: u64) -> Result<Vec<u8>> {
+    let offset = index.saturating_mul(CHUNK_BYTES);
+    let mut data = vec![0; size.saturating_sub(offset).min(CHUNK_BYTES) as usize];
+    let mut bytes = 0;
+    while bytes < data.len() {
+        match file
+            .read_at(&mut data[bytes..], offset + bytes as u64)
+            .map_err(errno)?
+        {
+            0 => break,
+            more => bytes += more,
+        }
+    }
+    data.truncate(bytes);
+    Ok(data)
 }
 
 impl Mirror {
@@ -72,55 +93,76 @@ impl Mirror {
             )?,
             opened => opened?,
         };
-        match Status::of(&file)?.identity == identity {
+        let found = self.mounts.status_of(&file)?.identity;
+        // An overlay may have copied it up.
+        match found == identity || found == self.restat(id)?.identity {
             true => Ok(file.into()),
             false => self.observe(&place).and(Err(Errno::STALE)),
         }
     }
 
-    /// Returns chunk `index` of a file. The replica has to get the updates first: they name its version.
-    pub(crate) fn read_chunk(&mut self, id: NodeId, index: u64) -> Result<Vec<u8>> {
-        let (file, is_kept) = match (
+    /// Returns chunk `index` of a file. The replica has to get the updates first: they name its version. A private file
+    /// is refused until a call has waited for a part of it.
+    pub(crate) fn fetch(&mut self, id: NodeId, index: u64, is_awaited: bool) -> Result<Chunk> {
+        let is_private = self.is_private(id);
+        if is_private && is_awaited {
+            self.readers.demanded.insert(id);
+        } else if is_private && !self.readers.demanded.contains(&id) {
+            return Err(Errno::PERM);
+        }
+        let (file, is_kept, was_open) = match (
             self.readers.kept.remove(&id),
-            self.readers.partial.remove(&id),
+            self.readers.recent.remove(&id),
         ) {
-            (Some(file), _) => (file, true),
-            (None, Some(file)) => (file, false),
-            (None, None) => (self.open_file(id, OFlags::RDONLY)?, false),
+            (Some(file), _) => (file, true, true),
+            (None, Some(file)) => (file, false, true),
+            (None, None) => (self.open_file(id, OFlags::RDONLY)?, false, false),
         };
-        let read = self.read_from(id, &file, index.saturating_mul(CHUNK_BYTES));
+        let read = self.read_from(id, &file, index);
         let is_large = self
             .known(id)
             .is_ok_and(|known| known.stamp.size > CHUNK_BYTES);
-        match is_kept {
-            true => self.readers.kept.insert(id, file),
-            false if is_large && self.readers.partial.len() < OPEN_MAX => {
-                self.readers.partial.insert(id, file)
-            }
-            false => None,
-        };
-        read
+        if is_kept {
+            self.readers.kept.insert(id, file);
+        } else if was_open || is_large && self.readers.recent.len() < OPEN_MAX {
+            self.readers.recent.insert(id, file);
+        }
+        // The file may have become private by the change that has just been found.
+        read.map(|(data, is_vouched)| Chunk {
+            data: data.into(),
+            may_be_kept: is_vouched && !is_private && !self.is_private(id),
+        })
     }
 
-    fn read_from(&mut self, id: NodeId, file: &File, offset: u64) -> Result<Vec<u8>> {
-        let status = Status::of(file)?;
-        if !self.known(id)?.names.is_empty() && status.nlink > 0 {
+    /// Returns a chunk, and whether the file's version vouches for it.
+    fn read_from(&mut self, id: NodeId, file: &File, index: u64) -> Result<(Vec<u8>, bool)> {
+        let status = self.mounts.status_of(file)?;
+        let is_named = !self.known(id)?.names.is_empty() && status.nlink > 0;
+        if is_named {
             self.compare(id, &status);
         }
-        await_next_tick(status.stamp.ctime);
-        let mut data = vec![0; status.stamp.size.saturating_sub(offset).min(CHUNK_BYTES) as usize];
-        let mut bytes = 0;
-        while bytes < data.len() {
-            match file
-                .read_at(&mut data[bytes..], offset + bytes as u64)
-                .map_err(errno)?
-            {
-                0 => break,
-                more => bytes += more,
-            }
+        // No version of another file system is relied on.
+        if self
+            .mount_of(id)
+            .is_ok_and(|mount| mount.volume.has_true_versions)
+        {
+            await_next_tick(status.stamp.ctime);
         }
-        data.truncate(bytes);
-        Ok(data)
+        let data = read_chunk(file, index, status.stamp.size)?;
+        let is_vouched = is_named && self.vouch((id, index), file, &data);
+        Ok((data, is_vouched))
+    }
+
+    /// Holds the files open that the container's processes have open, and no others.
+    pub(crate) fn hold(&mut self, open: &[NodeId]) {
+        let mut former = std::mem::take(&mut self.readers.recent);
+        for id in open.iter().copied().take(KEPT_MAX) {
+            // After a failure the job gets an error if it reads the file when that is gone.
+            let file = former
+                .remove(&id)
+                .or_else(|| self.open_file(id, OFlags::RDONLY).ok());
+            self.readers.recent.extend(file.map(|file| (id, file)));
+        }
     }
 
     /// Holds a file open until it is released.

@@ -1,14 +1,13 @@
 //! Making the files that a job has created.
 
 use std::fs::File;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 
 use replica::{Kind, Lock, NodeId, Place};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags};
 use rustix::io::{Errno, Result};
 
 use super::content::errno;
-use super::status::Status;
 use super::{Mirror, by_proc};
 
 /// Most locks that a new file comes with: two levels of two families.
@@ -43,11 +42,10 @@ impl Mirror {
         let (dir, name) = (self.open_directory(place.dir)?, place.name.as_bytes());
         match kind {
             Kind::File => {
-                self.prepare_writer();
                 self.unfinished.begin(id, self.path_at(&place));
                 let file = self.create_file(&dir, name, new);
                 let file = file.inspect_err(|_| self.unfinished.end(id))?;
-                self.unfinished.writers.insert(id, file);
+                self.unfinished.add_writer(id, file, false);
             }
             Kind::Directory => rustix::fs::mkdirat(&dir, name, mode)?,
             Kind::Symlink => rustix::fs::symlinkat(new.target, &dir, name)?,
@@ -55,10 +53,12 @@ impl Mirror {
             Kind::Socket => rustix::fs::mknodat(&dir, name, FileType::Socket, mode, 0)?,
             Kind::CharDevice | Kind::BlockDevice => return Err(Errno::PERM),
         }
-        self.add(Some(id), &Status::at(dir.as_fd(), &place.name)?);
+        let status = self.status_at(&place)?.ok_or(Errno::NOENT)?;
+        self.add(Some(id), &status);
         self.set_entry(&place, Some(id));
-        self.applying.changing.insert(id);
-        self.watches.audited.insert(id);
+        self.applying.changing.push(id);
+        self.audit(id);
+        self.failures.note_created(id, kind);
         if kind == Kind::Directory {
             self.watch(id)?;
             self.listing_mut(id)?.is_complete = true;

@@ -9,7 +9,7 @@ use replica::{Kind, Name, NodeId, Place, Request, Update};
 use rustix::fs::RawDir;
 use rustix::io::{Errno, Result};
 
-use super::{Mirror, is_of_container};
+use super::Mirror;
 use crate::SUBDIRECTORIES_MAX;
 
 /// Entries that home examines in about the time of a round trip over Wi-Fi. A lookup gets the whole listing if that is no longer than
@@ -43,36 +43,44 @@ impl Mirror {
     /// Answers a request, and plans what to send after the answer.
     pub(crate) fn answer(&mut self, request: &Request) {
         let dir = request.dir();
-        match self.try_answer(request) {
-            Ok(()) => self.plan_prefetch(dir),
-            Err(errno) => self
-                .updates
-                .push(Update::Unlisted(dir, errno.raw_os_error())),
-        }
+        let answered = match request {
+            Request::Lookup(place) => self.answer_lookup(place).map(|()| self.plan_prefetch(dir)),
+            Request::List(_) => self.answer_list(dir).map(|()| self.plan_prefetch(dir)),
+            Request::Volume(_) => self.touch(dir).and_then(|()| self.describe_mount(dir)),
+        };
+        self.updates.extend(
+            answered
+                .err()
+                .map(|errno| Update::Unlisted(dir, errno.raw_os_error())),
+        );
+        self.announce_mounts();
     }
 
-    fn try_answer(&mut self, request: &Request) -> Result<()> {
-        let listing = self.listing_mut(request.dir())?;
+    fn answer_list(&mut self, dir: NodeId) -> Result<()> {
+        if self.denied(dir).reading {
+            self.note_denial(Denial::Read(self.path(dir)));
+            return Err(Errno::ACCESS);
+        }
+        self.list(dir, usize::MAX).map(drop)
+    }
+
+    fn answer_lookup(&mut self, place: &Place) -> Result<()> {
+        let listing = self.listing_mut(place.dir)?;
         listing.misses = listing.misses.saturating_add(1);
         let (is_complete, entries_max) = (
             listing.is_complete,
             ENTRIES_PER_MISS * (1 + listing.misses as usize),
         );
-        match request {
-            // The listing has crossed the request, or has come before the replica knew its directory.
-            Request::Lookup(place) if is_complete => self.announce(place),
-            Request::Lookup(place) => match self.list(place.dir, entries_max) {
-                Ok(Some(_)) => Ok(()),
-                Ok(None) | Err(Errno::ACCESS) => {
-                    self.watch(place.dir).and_then(|()| self.announce(place))
-                }
-                Err(errno) => Err(errno),
-            },
-            Request::List(dir) if self.denied(*dir).reading => {
-                self.note_denial(Denial::Read(self.path(*dir)));
-                Err(Errno::ACCESS)
+        // The listing has crossed the request, or has come before the replica knew its directory.
+        if is_complete {
+            return self.announce(place);
+        }
+        match self.list(place.dir, entries_max) {
+            Ok(Some(_)) => Ok(()),
+            Ok(None) | Err(Errno::ACCESS) => {
+                self.watch(place.dir).and_then(|()| self.announce(place))
             }
-            Request::List(dir) => self.list(*dir, usize::MAX).map(drop),
+            Err(errno) => Err(errno),
         }
     }
 
@@ -182,7 +190,7 @@ impl Mirror {
                         dir: at,
                         name: Name::new(name.as_encoded_bytes())?,
                     })
-                    .filter(|place| !is_of_container(place))?;
+                    .filter(|place| !self.is_of_container(place))?;
                     let id = self.entry(&place).or_else(|| self.observe(&place).ok())??;
                     if self.known(id).ok()?.identity.kind != Kind::Symlink {
                         id
@@ -286,14 +294,17 @@ impl Mirror {
         true
     }
 
-    /// Returns the subdirectories on the same mount. Another mount may be slow, or begin when it is entered.
+    /// Returns the subdirectories on the same mount: another mount may be slow, or begin when it is entered. Private
+    /// ones are left out until a job has entered them.
     fn subdirectories(&self, dir: NodeId) -> Vec<NodeId> {
         let (Ok(known), Ok(listing)) = (self.known(dir), self.listing(dir)) else {
             return Vec::new();
         };
         let is_wanted = |id: &NodeId| {
             self.known(*id).is_ok_and(|child| {
-                child.listing.is_some() && child.identity.mount == known.identity.mount
+                child.listing.is_some()
+                    && child.identity.mount == known.identity.mount
+                    && (child.mode == known.mode || !self.is_private(*id) || self.is_private(dir))
             })
         };
         let mut all = Vec::from_iter(

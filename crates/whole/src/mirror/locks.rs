@@ -5,7 +5,7 @@ use std::fs::File;
 use foldhash::HashMap;
 use nix::fcntl::{FcntlArg, fcntl};
 use replica::{Family, Level, Lock, NodeId};
-use rustix::fs::{FlockOperation, OFlags};
+use rustix::fs::OFlags;
 use rustix::io::{Errno, Result};
 
 use super::Mirror;
@@ -27,13 +27,8 @@ struct Held {
 
 /// Gives the lock of an open file this level, without waiting.
 fn set(file: &File, family: Family, level: Level) -> Result<()> {
-    let operation = match level {
-        Level::Free => FlockOperation::NonBlockingUnlock,
-        Level::Shared => FlockOperation::NonBlockingLockShared,
-        Level::Exclusive => FlockOperation::NonBlockingLockExclusive,
-    };
     match family {
-        Family::Flock => rustix::fs::flock(file, operation),
+        Family::Flock => rustix::fs::flock(file, crate::record::flock_operation(level)),
         Family::Record => fcntl(file, FcntlArg::F_OFD_SETLK(&Record::whole(level).into()))
             .map(drop)
             .map_err(|errno| Errno::from_raw_os_error(errno as i32)),
@@ -41,6 +36,13 @@ fn set(file: &File, family: Family, level: Level) -> Result<()> {
 }
 
 impl Locks {
+    /// Whether a file may be open for writing, for the sake of a lock.
+    pub(super) fn holds(&self, id: NodeId) -> bool {
+        [Family::Flock, Family::Record]
+            .iter()
+            .any(|family| self.0.contains_key(&(id, *family)))
+    }
+
     /// Raises a lock. It needs the open `file` unless that has a lock of this family. `ENOTRECOVERABLE`: its shared lock is lost.
     pub(super) fn raise(&mut self, id: NodeId, lock: Lock, file: Option<File>) -> Result<()> {
         let key = (id, lock.family);
@@ -130,6 +132,7 @@ impl Mirror {
         self.catch_up();
         // ESTALE: the replica has been told that the file is gone.
         let _ = self.restat(id);
+        self.resolve_doubts(|doubt| doubt.has_writer);
         Ok(())
     }
 

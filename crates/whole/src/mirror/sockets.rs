@@ -1,6 +1,6 @@
 //! The files of Unix sockets.
 
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 
 use replica::{Kind, Name, NodeId};
 use rustix::fs::{AtFlags, Mode};
@@ -8,7 +8,6 @@ use rustix::io::{Errno, Result};
 use socket2::{SockAddr, Socket};
 
 use super::content::errno;
-use super::status::Status;
 use super::{Mirror, by_proc};
 
 impl Mirror {
@@ -40,11 +39,9 @@ impl Mirror {
             rustix::fs::renameat(&dir, name.as_bytes(), &dir, place.name.as_bytes()).inspect_err(
                 |_| _ = rustix::fs::unlinkat(&dir, name.as_bytes(), AtFlags::empty()),
             )?;
-            let status = Status::at(dir.as_fd(), &place.name)?;
-            self.by_identity.remove(&former.identity);
-            self.by_identity.insert(status.identity, id);
-            let known = self.known_mut(id)?;
-            (known.identity, known.stamp) = (status.identity, status.stamp);
+            let status = self.status_at(&place)?.ok_or(Errno::NOENT)?;
+            self.reidentify(id, status.identity)?;
+            self.known_mut(id)?.stamp = status.stamp;
             Ok(())
         });
         self.settle();

@@ -3,16 +3,17 @@
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 
-use replica::{Attr, Found, Kind, Name, NodeId, Ownership, Time, Update, Volume, Xattrs};
-use rustix::fs::{Access, AtFlags, FileType, StatVfsMountFlags, Statx, StatxFlags, StatxTimestamp};
-use rustix::io::{Errno, Result};
-use serde_bytes::ByteBuf;
+use replica::{
+    Attr, Found, Kind, Name, NodeId, Ownership, Seal, Time, Xattrs, acl, is_shown_xattr,
+};
+use rustix::fs::{Access, AtFlags, FileType, Statx, StatxAttributes, StatxFlags, StatxTimestamp};
+use rustix::io::Result;
+use serde_bytes::{ByteBuf, Bytes};
 
 use super::{Lends, Mirror, by_proc};
 
 /// Most bytes of the extended attributes of one file that a replica gets.
 const XATTR_BYTES_MAX: usize = 64 << 10;
-const ACL: &[u8] = b"system.posix_acl_access";
 const WRITE: u8 = 2;
 const STICKY: u16 = 0o1000;
 
@@ -22,7 +23,7 @@ pub(super) struct Identity {
     pub(super) mount: u64,
     device: u64,
     ino: u64,
-    born: Time,
+    pub(super) born: Time,
     pub(super) kind: Kind,
 }
 
@@ -50,6 +51,8 @@ pub(super) struct Status {
     pub(super) nlink: u32,
     blocks: u64,
     atime: Time,
+    born: Option<Time>,
+    seal: Seal,
 }
 
 pub(crate) fn kind_of(file_type: FileType) -> Kind {
@@ -69,11 +72,11 @@ impl Status {
         Status::read(file.as_fd(), b"", AtFlags::EMPTY_PATH)
     }
 
-    pub(super) fn at(dir: BorrowedFd<'_>, name: &Name) -> Result<Status> {
+    pub(super) fn at(dir: BorrowedFd<'_>, name: &Name, flags: AtFlags) -> Result<Status> {
         Status::read(
             dir,
             name.as_bytes(),
-            AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT,
+            flags | AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT,
         )
     }
 
@@ -104,6 +107,12 @@ impl Status {
             nlink: found.stx_nlink,
             blocks: found.stx_blocks,
             atime: time(found.stx_atime),
+            born: (found.stx_mask & StatxFlags::BTIME.bits() != 0).then(|| time(found.stx_btime)),
+            seal: match found.stx_attributes {
+                flags if flags.contains(StatxAttributes::IMMUTABLE) => Seal::Immutable,
+                flags if flags.contains(StatxAttributes::APPEND) => Seal::AppendOnly,
+                _ => Seal::None,
+            },
         })
     }
 
@@ -134,6 +143,11 @@ impl Rights {
         }
     }
 
+    /// Whether the user may write into the blocks that a file system reserves.
+    pub(super) fn has_reserve(&self) -> bool {
+        self.uid == 0
+    }
+
     /// Root of a user namespace has no rights over the files of users that it lacks.
     fn owns(&self, status: &Status) -> bool {
         status.uid == self.uid
@@ -143,13 +157,13 @@ impl Rights {
     }
 }
 
-/// Returns the attributes `user.*` of a file, and whether it has an access control list.
-fn xattrs(path: &Path) -> (Xattrs, bool) {
+/// Returns the extended attributes of a file that jobs see.
+fn xattrs(path: &Path) -> Xattrs {
     let mut names = [0; 4096];
     let bytes = rustix::fs::llistxattr(path, &mut names[..]).unwrap_or(0);
-    let names = || names[..bytes].split(|byte| *byte == 0);
+    let names = names[..bytes].split(|byte| *byte == 0);
     let (mut all, mut left) = (Xattrs::new(), XATTR_BYTES_MAX);
-    for name in names().filter(|name| name.starts_with(b"user.")) {
+    for name in names.filter(|name| is_shown_xattr(name)) {
         let mut value = vec![0; left];
         if let Ok(bytes) = rustix::fs::lgetxattr(path, name, &mut value[..]) {
             left = left.saturating_sub(bytes);
@@ -159,7 +173,7 @@ fn xattrs(path: &Path) -> (Xattrs, bool) {
             );
         }
     }
-    (all, names().any(|name| name == ACL))
+    all
 }
 
 fn granted(path: &Path) -> u8 {
@@ -180,17 +194,21 @@ impl Mirror {
                 .map_or(".".as_ref(), |place| place.name.as_os_str()),
         );
         let kind = status.identity.kind;
-        let (target, (xattrs, has_acl)) = match &place {
+        self.introduce_mount(id)?;
+        let mount = self.mount_of(id)?;
+        let (token, is_touched) = (mount.token, mount.is_touched);
+        let (target, xattrs) = match &place {
             Some(place) if kind == Kind::Symlink => (
                 rustix::fs::readlinkat(&dir, place.name.as_bytes(), Vec::new())?.into_bytes(),
                 Default::default(),
             ),
-            _ => (Vec::new(), xattrs(&path)),
+            _ if is_touched => (Vec::new(), xattrs(&path)),
+            _ => Default::default(),
         };
         let is_in_group = self.rights.groups.contains(&status.gid);
         let access = match () {
             () if self.rights.owns(status) => 7,
-            () if has_acl => granted(&path),
+            () if xattrs.contains_key(Bytes::new(acl::ACCESS)) => granted(&path),
             () => (status.mode >> if is_in_group { 3 } else { 0 }) as u8 & 7,
         };
         let lends = match &place {
@@ -211,7 +229,8 @@ impl Mirror {
             },
         };
         let known = self.known_mut(id)?;
-        let epoch = known.epoch;
+        let (epoch, token) = (known.epoch, token ^ known.token);
+        known.is_writable = access & WRITE != 0;
         if let Some(listing) = &mut known.listing {
             let may_rename =
                 access & WRITE != 0 && (status.mode & STICKY == 0 || ownership == Ownership::Own);
@@ -229,7 +248,10 @@ impl Mirror {
             mode: status.mode,
             ownership,
             denied: self.denied(id),
+            seal: status.seal,
+            is_private: self.is_private(id),
             mount,
+            token,
             device,
             ino,
             nlink: status.nlink,
@@ -238,6 +260,7 @@ impl Mirror {
             atime: status.atime,
             mtime: status.stamp.mtime,
             ctime: status.stamp.ctime,
+            born: status.born,
             target: target.into(),
             xattrs,
         };
@@ -251,26 +274,5 @@ impl Mirror {
     /// ssh refuses an included file that is neither root's nor the user's, ssh_config(5).
     fn is_ssh_directory(&self, place: &replica::Place) -> bool {
         place.name.as_bytes() == b"ssh" && self.path(place.dir) == Path::new("/etc")
-    }
-
-    /// Tells the replica the state of the mount that has directory `dir`.
-    pub(super) fn describe_mount(&mut self, dir: NodeId) -> Result<()> {
-        let (fd, mount) = (self.open_directory(dir)?, self.known(dir)?.identity.mount);
-        let found = rustix::fs::fstatvfs(&fd)?;
-        let is_local =
-            sys::file_systems::is_local(sys::file_systems::kind(&fd).map_err(|_| Errno::IO)?);
-        self.mounts.insert(mount, (dir, is_local));
-        let volume = Volume {
-            is_read_only: found.f_flag.contains(StatVfsMountFlags::RDONLY),
-            block_bytes: found.f_frsize as u32,
-            blocks: found.f_blocks,
-            blocks_free: found.f_bfree,
-            blocks_available: found.f_bavail,
-            files: found.f_files,
-            files_free: found.f_ffree,
-            name_bytes_max: found.f_namemax as u32,
-        };
-        self.updates.push(Update::Volume(mount, volume));
-        Ok(())
     }
 }

@@ -1,31 +1,52 @@
-//! Finding home's own changes: by inotify while jobs run, and by a stat of all that jobs have used before each one starts.
+//! Finding home's own changes. inotify reports most. The others are found by a stat: before a job starts, before input
+//! crosses, and now and then.
 
-use std::fs::File;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 
 use foldhash::{HashMap, HashSet};
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use replica::{Name, NodeId, Place};
+use replica::{Kind, Name, NodeId, Place};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Result;
 
-use super::{Mirror, by_proc, is_of_container};
+use super::{Mirror, by_proc};
 
-/// Part of the user's limit of watches that is taken. Editors need theirs, too.
+/// Part of the user's limit of watches that is taken for directories. Editors need theirs, too.
 const WATCHES_PART: usize = 2;
+const OF_FILES: WatchFlags = WatchFlags::MODIFY
+    .union(WatchFlags::ATTRIB)
+    .union(WatchFlags::CLOSE_WRITE);
+const OF_DIRECTORIES: WatchFlags = OF_FILES
+    .union(WatchFlags::CREATE)
+    .union(WatchFlags::DELETE)
+    .union(WatchFlags::MOVE)
+    .union(WatchFlags::EXCL_UNLINK);
 
 pub(super) struct Watches {
-    /// `None`: the user has used up the instances. Then home's changes are only found when a job starts.
+    /// `None`: the user has used up the instances.
     inotify: Option<OwnedFd>,
-    /// Reports that a file system has been mounted or unmounted, proc_pid_mounts(5).
-    mounts: Option<File>,
-    /// A directory that is mounted twice has one watch.
-    directories: HashMap<i32, Vec<NodeId>>,
+    /// A file that is mounted twice has one watch.
+    watched: HashMap<i32, Vec<NodeId>>,
+    /// The watches that directories have, and most that they get. Other files get half as many.
+    directories: usize,
     directories_max: usize,
-    /// Directories whose changes inotify does not report, or not all of them.
-    untrusted: HashSet<NodeId>,
-    /// Files that are validated by a stat: inotify misses writes through mappings, and by names in other directories.
+    /// Directories without a watch, and those that another machine can change.
+    unwatched: HashSet<NodeId>,
+    remote: HashSet<NodeId>,
+    /// The files that jobs have used. A directory's watch misses writes through mappings, and by names elsewhere.
     pub(super) audited: HashSet<NodeId>,
+    /// Those of them that the user may write, and that have no watch of their own.
+    exposed: HashSet<NodeId>,
+}
+
+/// What inotify has reported.
+#[derive(Default)]
+struct Events {
+    places: Vec<Place>,
+    files: HashSet<NodeId>,
+    /// The names whose files have been closed after writing.
+    closed: HashSet<Place>,
+    unmounted: HashSet<NodeId>,
+    has_overflown: bool,
 }
 
 impl Watches {
@@ -33,29 +54,71 @@ impl Watches {
         let limit = sys::proc_text::read("/proc/sys/fs/inotify/max_user_watches").ok();
         Watches {
             inotify: inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok(),
-            mounts: File::open("/proc/self/mounts").ok(),
-            directories: HashMap::default(),
+            watched: HashMap::default(),
+            directories: 0,
             directories_max: limit
                 .and_then(|limit| limit.trim().parse().ok())
                 .unwrap_or(8192)
                 / WATCHES_PART,
-            untrusted: HashSet::default(),
+            unwatched: HashSet::default(),
+            remote: HashSet::default(),
             audited: HashSet::default(),
+            exposed: HashSet::default(),
         }
     }
 
     /// Whether directories that nobody has asked for may be watched.
     pub(super) fn has_room(&self) -> bool {
-        self.inotify.is_some() && self.directories.len() < self.directories_max / 2
+        self.inotify.is_some()
+            && self.directories < self.directories_max / 2
+            && self.unwatched.len() < self.directories
     }
 
-    fn have_mounts_changed(&self) -> bool {
-        let mut polled = Vec::from_iter(
-            self.mounts
-                .iter()
-                .map(|file| PollFd::new(file.as_fd(), PollFlags::POLLPRI)),
-        );
-        poll(&mut polled, PollTimeout::ZERO).is_ok_and(|ready| ready > 0)
+    fn has_room_for_file(&self) -> bool {
+        self.inotify.is_some()
+            && self.watched.len().saturating_sub(self.directories) < self.directories_max / 2
+    }
+
+    pub(super) fn forget(&mut self, id: NodeId) {
+        self.audited.remove(&id);
+        self.exposed.remove(&id);
+    }
+
+    fn add(&mut self, id: NodeId, file: &OwnedFd, events: WatchFlags) -> Option<i32> {
+        let watch = inotify::add_watch(self.inotify.as_ref()?, by_proc(file), events).ok()?;
+        self.watched.entry(watch).or_default().push(id);
+        Some(watch)
+    }
+
+    fn read(&self) -> Events {
+        let (mut all, mut seen) = (Events::default(), HashSet::default());
+        let Some(inotify) = &self.inotify else {
+            return all;
+        };
+        let mut room = [std::mem::MaybeUninit::uninit(); 8192];
+        let mut events = inotify::Reader::new(inotify, &mut room);
+        // A writer that never pauses must not keep this loop going: the kernel's queue has fewer events.
+        for _ in 0..1 << 20 {
+            let Ok(event) = events.next() else { break };
+            all.has_overflown |= event.events().contains(ReadFlags::QUEUE_OVERFLOW);
+            let name = event
+                .file_name()
+                .and_then(|name| Name::new(name.to_bytes()));
+            for id in self.watched.get(&event.wd()).into_iter().flatten().copied() {
+                all.files.insert(id);
+                all.unmounted
+                    .extend(event.events().contains(ReadFlags::UNMOUNT).then_some(id));
+                let place = name.clone().map(|name| Place { dir: id, name });
+                all.closed.extend(
+                    place
+                        .clone()
+                        .filter(|_| event.events().contains(ReadFlags::CLOSE_WRITE)),
+                );
+                all.places
+                    .extend(place.filter(|place| seen.insert(place.clone())));
+            }
+        }
+        all
     }
 }
 
@@ -67,108 +130,85 @@ impl Mirror {
 
     /// Records that jobs use these files.
     pub(crate) fn note_used(&mut self, used: &[NodeId]) {
-        self.watches
-            .audited
-            .extend(used.iter().filter(|id| self.nodes.contains_key(id)));
+        used.iter().for_each(|id| self.audit(*id));
         if self.grants.is_some() {
             used.iter().for_each(|id| self.note_unreadable(*id));
         }
     }
 
+    pub(super) fn audit(&mut self, id: NodeId) {
+        if let Some(known) = self.nodes.get(&id) {
+            self.watches.audited.insert(id);
+            let is_exposed =
+                known.identity.kind == Kind::File && known.is_writable && known.watch.is_none();
+            self.watches.exposed.extend(is_exposed.then_some(id));
+        }
+    }
+
     pub(super) fn watch(&mut self, dir: NodeId) -> Result<()> {
-        if self.listing(dir)?.watch.is_some() {
+        if self.listing(dir).and(self.known(dir))?.watch.is_some() || self.devices == Some(dir) {
             return Ok(());
         }
-        let (fd, mount) = (self.open_directory(dir)?, self.known(dir)?.identity.mount);
-        if !self.mounts.contains_key(&mount) {
-            self.describe_mount(dir)?;
-        }
-        let events = WatchFlags::CREATE
-            | WatchFlags::DELETE
-            | WatchFlags::MOVE
-            | WatchFlags::MODIFY
-            | WatchFlags::ATTRIB
-            | WatchFlags::CLOSE_WRITE
-            | WatchFlags::EXCL_UNLINK;
+        self.touch(dir)?;
+        let (fd, is_local) = (self.open_directory(dir)?, self.mount_of(dir)?.is_local);
         let watches = &mut self.watches;
-        let inotify = watches
-            .inotify
-            .as_ref()
-            .filter(|_| watches.directories.len() < watches.directories_max);
-        let watch =
-            inotify.and_then(|inotify| inotify::add_watch(inotify, by_proc(&fd), events).ok());
-        if let Some(watch) = watch {
-            watches.directories.entry(watch).or_default().push(dir);
-        }
-        match watch.is_some()
-            && self
-                .mounts
-                .get(&mount)
-                .is_some_and(|(_, is_local)| *is_local)
-        {
-            true => watches.untrusted.remove(&dir),
-            false => watches.untrusted.insert(dir),
+        let has_room = watches.directories < watches.directories_max;
+        let watch = has_room
+            .then(|| watches.add(dir, &fd, OF_DIRECTORIES))
+            .flatten();
+        watches.directories += usize::from(watch.is_some());
+        watches.remote.extend((!is_local).then_some(dir));
+        match watch {
+            Some(_) => watches.unwatched.remove(&dir),
+            None => watches.unwatched.insert(dir),
         };
-        self.listing_mut(dir)?.watch = watch;
+        self.known_mut(dir)?.watch = watch;
         Ok(())
     }
 
-    pub(super) fn unwatch(&mut self, dir: NodeId) {
-        self.watches.untrusted.remove(&dir);
-        let Some(watch) = self
-            .listing_mut(dir)
-            .ok()
-            .and_then(|listing| listing.watch.take())
-        else {
+    pub(super) fn unwatch(&mut self, id: NodeId) {
+        self.watches.unwatched.remove(&id);
+        self.watches.remote.remove(&id);
+        self.watches.exposed.remove(&id);
+        let Some(known) = self.nodes.get_mut(&id) else {
             return;
         };
-        let dirs = self.watches.directories.entry(watch).or_default();
-        dirs.retain(|other| *other != dir);
-        if let Some(inotify) = self.watches.inotify.as_ref().filter(|_| dirs.is_empty()) {
-            self.watches.directories.remove(&watch);
-            // EINVAL: the kernel has removed it with its directory.
+        let Some(watch) = known.watch.take() else {
+            return;
+        };
+        self.watches.directories -= usize::from(known.listing.is_some());
+        let ids = self.watches.watched.entry(watch).or_default();
+        ids.retain(|other| *other != id);
+        if let Some(inotify) = self.watches.inotify.as_ref().filter(|_| ids.is_empty()) {
+            self.watches.watched.remove(&watch);
+            // EINVAL: the kernel has removed it with its file.
             let _ = inotify::remove_watch(inotify, watch);
         }
     }
 
     /// Tells the replica of all changes that inotify has reported.
     pub(crate) fn catch_up(&mut self) {
-        let (mut places, mut dirs) = (Vec::new(), HashSet::default());
-        let mut has_missed = self.watches.have_mounts_changed();
-        if let Some(inotify) = &self.watches.inotify {
-            let mut room = [std::mem::MaybeUninit::uninit(); 8192];
-            let (mut events, mut seen) =
-                (inotify::Reader::new(inotify, &mut room), HashSet::default());
-            // A writer that never pauses must not keep this loop going: the kernel's queue has fewer events.
-            for _ in 0..1 << 20 {
-                let Ok(event) = events.next() else { break };
-                has_missed |= event.events().contains(ReadFlags::QUEUE_OVERFLOW);
-                let name = event
-                    .file_name()
-                    .and_then(|name| Name::new(name.to_bytes()));
-                for dir in self
-                    .watches
-                    .directories
-                    .get(&event.wd())
-                    .into_iter()
-                    .flatten()
-                    .copied()
-                {
-                    dirs.insert(dir);
-                    let place = name.clone().map(|name| Place { dir, name });
-                    places.extend(place.filter(|place| seen.insert(place.clone())));
-                }
-            }
+        let Events {
+            mut places,
+            files,
+            closed,
+            unmounted,
+            has_overflown,
+        } = self.watches.read();
+        let closed_here = std::mem::take(&mut self.unfinished.closed);
+        for mount in Vec::from_iter(
+            unmounted
+                .iter()
+                .filter_map(|id| Some(self.nodes.get(id)?.identity.mount)),
+        ) {
+            self.mounts.note_unmounted(mount);
         }
-        if has_missed {
-            return self.relist(Vec::from_iter(
-                self.watches
-                    .directories
-                    .values()
-                    .flatten()
-                    .chain(&self.watches.untrusted)
-                    .copied(),
+        if self.mounts.take_change() || has_overflown {
+            let watched = self.watches.watched.values().flatten();
+            self.relist(Vec::from_iter(
+                watched.chain(&self.watches.unwatched).copied(),
             ));
+            return self.announce_mounts();
         }
         places.retain(|place| self.entry(place).is_some());
         // A directory that has been renamed is found again by a later event. The directories of the rest are gone.
@@ -176,46 +216,79 @@ impl Mirror {
         while places.len() < std::mem::replace(&mut before, places.len()) {
             places.retain(|place| self.observe(place).is_err());
         }
-        dirs.into_iter().for_each(|dir| _ = self.restat(dir));
+        files.into_iter().for_each(|id| _ = self.restat(id));
+        let closed = Vec::from_iter(closed.iter().filter_map(|place| self.entry(place)?));
+        for id in closed.into_iter().filter(|id| !closed_here.contains(id)) {
+            // The stamp need not show what that process has written: it may be taken for the job's write.
+            if self.unfinished.has_writer(id) || self.doubts.contains_key(&id) {
+                let _ = self.renew(id);
+            }
+        }
+    }
+
+    /// Tells the replica of all that a process at home can have changed. Call it before that process's input crosses.
+    pub(crate) fn catch_up_fully(&mut self) {
+        self.catch_up();
+        self.relist(Vec::from_iter(self.watches.unwatched.iter().copied()));
+        for id in Vec::from_iter(self.watches.exposed.iter().copied()) {
+            // Before the stat: otherwise a change in between would be missed.
+            let file = self
+                .watches
+                .has_room_for_file()
+                .then(|| self.locate(id).ok())
+                .flatten();
+            let watch = file.and_then(|file| self.watches.add(id, &file, OF_FILES));
+            if watch.is_some() && self.known_mut(id).map(|known| known.watch = watch).is_ok() {
+                self.watches.exposed.remove(&id);
+            }
+            // An error has been told as a change of the file or of a directory above it, or the job meets it again.
+            let _ = self.restat(id);
+        }
+        self.resolve_doubts(|doubt| doubt.has_writer);
+    }
+
+    /// The same for what other machines have changed, too.
+    pub(crate) fn patrol(&mut self) {
+        self.catch_up_fully();
+        self.relist(Vec::from_iter(self.watches.remote.iter().copied()));
+        self.announce_mounts();
     }
 
     /// Tells the replica all that has changed. `is_lone`: no job is running.
     pub(crate) fn validate(&mut self, is_lone: bool) {
         self.catch_up();
-        self.relist(Vec::from_iter(self.watches.untrusted.iter().copied()));
+        self.relist(Vec::from_iter(
+            self.watches.unwatched.union(&self.watches.remote).copied(),
+        ));
         let with_parent = |id: &NodeId| Some((self.nodes.get(id)?.names.last()?.dir, *id));
         let mut audited = Vec::from_iter(self.watches.audited.iter().filter_map(with_parent));
         audited.sort_unstable();
         // An error has been told as a change of the file or of a directory above it, or the job meets it again.
         audited.into_iter().for_each(|(_, id)| _ = self.restat(id));
-        for (mount, (dir, _)) in self.mounts.clone() {
-            if self.describe_mount(dir).is_err() {
-                self.mounts.remove(&mount);
-            }
-        }
+        self.resolve_doubts(|_| true);
+        self.describe_mounts();
         if is_lone {
             self.withdraw_failures();
         }
     }
 
-    /// Compares all that the replica knows of these directories.
-    fn relist(&mut self, mut dirs: Vec<NodeId>) {
-        dirs.sort_unstable();
-        for dir in dirs {
-            let Ok(listing) = self.listing(dir) else {
-                continue;
-            };
-            let (is_complete, mut names) = (
-                listing.is_complete,
-                HashSet::from_iter(listing.entries.keys().cloned()),
-            );
+    /// Compares all that the replica knows of these files, and of the entries of the directories among them.
+    fn relist(&mut self, mut ids: Vec<NodeId>) {
+        ids.sort_unstable();
+        for dir in ids {
+            let known = self.listing(dir).map(|listing| {
+                (
+                    listing.is_complete,
+                    listing.entries.keys().cloned().collect(),
+                )
+            });
+            let (is_complete, mut names): (_, HashSet<_>) = known.unwrap_or_default();
             if is_complete && let Ok(Some(present)) = self.read_names(dir, usize::MAX) {
                 names.extend(present);
             }
-            let places = names.into_iter().map(|name| Place { dir, name });
-            places
-                .filter(|place| !is_of_container(place))
-                .for_each(|place| _ = self.observe(&place));
+            names
+                .into_iter()
+                .for_each(|name| _ = self.observe(&Place { dir, name }));
             let _ = self.restat(dir);
         }
     }

@@ -2,9 +2,11 @@
 //!
 //! It changes or removes only a file that it recognises by its [`Marks`]. Beside any other it puts the job's version.
 
+mod content;
+
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
@@ -12,8 +14,8 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use foldhash::{HashMap, HashSet};
-use replica::salvage::{Departure, Marks, Origin, Outcome};
-use replica::{Kind, Time};
+use replica::salvage::{Departure, IN_TRANSIT, Marks, Origin, Outcome};
+use replica::{Kind, Time, is_shown_xattr};
 use rustix::fs::{AtFlags, CWD, FallocateFlags, FileType, Mode, XattrFlags};
 
 use crate::clock::timestamps;
@@ -22,8 +24,8 @@ use crate::mirror::{conflict_names, kind_of};
 /// What a replay has to tell.
 #[derive(Debug, Default)]
 pub(crate) struct Replayed {
-    /// Files that it has written or renamed.
-    pub(crate) files: usize,
+    /// Files that it has written or renamed, by their saved paths.
+    pub(crate) files: HashSet<OsString>,
     /// Files that the job was still writing.
     pub(crate) incomplete: Vec<PathBuf>,
     /// A line for each file that home has changed meanwhile, and for each call that has failed.
@@ -37,6 +39,8 @@ struct Replay<'a> {
     source: &'a File,
     /// Files that wait for their new names, by their inode numbers.
     sheltered: HashMap<u32, PathBuf>,
+    /// New files that wait for their names, by those.
+    drafts: HashMap<OsString, PathBuf>,
     /// Paths that home has given to other files, and where the job's files are instead.
     diverted: Vec<(PathBuf, PathBuf)>,
     told: &'a mut Replayed,
@@ -90,25 +94,39 @@ fn make_parent(path: &Path) -> io::Result<()> {
 
 /// Makes the changes of `source` below `root`. Conflicting files are named after the `host`.
 pub(crate) fn replay(source: &File, root: &Path, host: &str, told: &mut Replayed) {
-    let contents = match super::read(source) {
+    let mut contents = match super::read(source) {
         Ok(contents) => contents,
         Err(error) => return told.errors.push(format!("read the saved changes: {error}")),
     };
-    let outcomes = || contents.outcomes.iter().map(|(outcome, _)| outcome);
     let mut replay = Replay {
         root,
         host,
         source,
         sheltered: HashMap::default(),
+        drafts: HashMap::default(),
         diverted: Vec::new(),
         told,
     };
-    replay.depart(&contents.departures, outcomes());
+    let errors = replay.told.errors.len();
+    replay.write_contents(&mut contents);
+    let outcomes = || contents.outcomes.iter().map(|(outcome, _)| outcome);
+    let has_room = replay.told.errors.len() == errors;
+    if has_room {
+        replay.depart(&contents.departures, outcomes());
+    }
     for (outcome, offset) in &contents.outcomes {
-        replay.attempt(&outcome.paths[0], |replay| replay.put(outcome, *offset));
+        let saved = &outcome.paths[0];
+        let is_beside_draft = |draft: &PathBuf| draft.parent() == replay.path(saved).parent();
+        if has_room
+            || replay.drafts.get(saved).is_some_and(is_beside_draft)
+                && find(&replay.path(saved)).is_none()
+        {
+            replay.attempt(saved, |replay| replay.put(outcome, *offset));
+        }
+        replay.drop_draft(saved);
     }
     for outcome in outcomes().rev() {
-        if outcome.marks.kind == Kind::Directory && outcome.has_new_attributes {
+        if has_room && outcome.marks.kind == Kind::Directory && outcome.has_new_attributes {
             let path = replay.path(&outcome.paths[0]);
             replay.attempt(&outcome.paths[0], |_| finish(&path, outcome));
         }
@@ -234,7 +252,6 @@ impl Replay<'_> {
             None => self.divert(&paths[0], |_| false)?,
         };
         make_parent(&path).and_then(|()| fs::rename(shelter, &path))?;
-        self.told.files += 1;
         Ok(path)
     }
 
@@ -249,7 +266,10 @@ impl Replay<'_> {
             _ => is_alike(path, marks),
         };
         let own = match marks.ino.and_then(|ino| self.sheltered.remove(&ino)) {
-            Some(shelter) => Some(self.bring_back(&shelter, &paths)?),
+            Some(shelter) => {
+                self.told.files.insert(outcome.paths[0].clone());
+                Some(self.bring_back(&shelter, &paths)?)
+            }
             None => paths.iter().find(is_own).cloned(),
         };
         let path = match own {
@@ -257,7 +277,12 @@ impl Replay<'_> {
             None => self.create(&paths[0], outcome, offset)?,
         };
         let Some(path) = path else { return Ok(()) };
-        let ino = fs::symlink_metadata(&path)?.ino();
+        let meta = fs::symlink_metadata(&path)?;
+        let name = path.file_name().unwrap_or_default().as_bytes();
+        if name.starts_with(IN_TRANSIT.as_bytes()) && meta.nlink() > 1 {
+            return fs::remove_file(path);
+        }
+        let ino = meta.ino();
         for other in &paths[usize::from(!paths.contains(&path))..] {
             match find(other) {
                 Some(meta) if meta.ino() == ino => {}
@@ -313,6 +338,9 @@ impl Replay<'_> {
         };
         match outcome.marks.kind {
             _ if find(&own).is_some() => {}
+            Kind::File if let Some(draft) = self.drafts.get(&outcome.paths[0]) => {
+                fs::rename(draft, &own)?
+            }
             Kind::File => {
                 let mut options = File::options();
                 let mut file = options
@@ -355,8 +383,9 @@ impl Replay<'_> {
             file.write_all_at(&buffer, start)?;
             offset += bytes as u64;
         }
-        self.told.files += 1;
-        file.set_len(outcome.size)
+        file.set_len(outcome.size)?;
+        self.told.files.insert(outcome.paths[0].clone());
+        Ok(())
     }
 }
 
@@ -367,7 +396,7 @@ fn finish(path: &Path, outcome: &Outcome) -> io::Result<()> {
         let mut names = vec![0; 64 << 10];
         let bytes = rustix::fs::llistxattr(path, &mut names[..]).unwrap_or(0);
         let is_gone = |name: &&[u8]| {
-            name.starts_with(b"user.") && !outcome.xattrs.keys().any(|kept| kept[..] == **name)
+            is_shown_xattr(name) && !outcome.xattrs.keys().any(|kept| kept[..] == **name)
         };
         let gone = Vec::from_iter(names[..bytes].split(|byte| *byte == 0).filter(is_gone));
         if !gone.is_empty() || !outcome.xattrs.is_empty() {

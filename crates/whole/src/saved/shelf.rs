@@ -1,4 +1,4 @@
-//! Where a host keeps the saved changes of one home: in the directory `unsent` of the cache, which evicts nothing there.
+//! Where a host keeps the saved changes of one home, until a job fetches or discards them.
 
 use std::fs::{self, File};
 use std::io;
@@ -8,22 +8,42 @@ use std::time::{Duration, SystemTime};
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use tempfile::NamedTempFile;
 
-/// How long saved changes are kept, and the draft of a runtime that has been killed.
-const KEPT_FOR: Duration = Duration::from_hours(14 * 24);
+/// How long the draft of a runtime that has been killed is kept.
 const DRAFT_KEPT_FOR: Duration = Duration::from_mins(1);
 const DRAFT: &str = "draft";
+const UNSENT: &str = "unsent";
+const CLEANUP: &str = "cleanup";
 
 pub(crate) struct Shelf {
-    /// `None`: the user's cache.
-    cache: Option<PathBuf>,
+    /// One outside of all caches, and then one in the cache. That takes what the first cannot, and has what release
+    /// 0.2.0 has saved.
+    directories: Vec<PathBuf>,
     /// Tells this user of this home from others. The names of their files begin with it.
     pub(crate) key: String,
 }
+
+/// What a file of saved changes is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// `--fetch` makes them.
+    Changes,
+    /// Any job makes them: see [`Salvage::cleanup`](replica::salvage::Salvage::cleanup).
+    Cleanup,
+}
+
+/// A file that is being written. It is removed unless it is [added](Shelf::add).
+pub(crate) struct Draft(NamedTempFile);
 
 /// A file of saved changes. It is locked, so that no other job takes it.
 pub(crate) struct Saved {
     pub(crate) file: File,
     path: PathBuf,
+}
+
+impl Draft {
+    pub(crate) fn file(&self) -> &File {
+        self.0.as_file()
+    }
 }
 
 impl Saved {
@@ -35,9 +55,20 @@ impl Saved {
     }
 
     pub(crate) fn remove(self) {
-        // Otherwise it expires.
+        // Otherwise the next fetch finds that home has these changes.
         let _ = fs::remove_file(self.path);
     }
+}
+
+fn state_of_user() -> Option<PathBuf> {
+    let absolute = |name| {
+        std::env::var_os(name)
+            .map(PathBuf::from)
+            .filter(|path| path.is_absolute())
+    };
+    let state =
+        absolute("XDG_STATE_HOME").or_else(|| Some(absolute("HOME")?.join(".local/state")))?;
+    Some(state.join("homenode").join(UNSENT))
 }
 
 impl Shelf {
@@ -45,47 +76,73 @@ impl Shelf {
     pub(crate) fn new(setup: &RuntimeSetup, identity: [u8; 32]) -> Shelf {
         let home = setup.hosting.as_ref().map(|hosting| &hosting.home);
         let all = format!("{:?}", (identity, home, setup.user, setup.uid));
+        let lasting = setup.storage.unsent.clone().or_else(state_of_user);
+        let cache = setup
+            .storage
+            .directory
+            .clone()
+            .or_else(node::cache::of_user);
         Shelf {
-            cache: setup.storage.directory.clone(),
+            directories: lasting
+                .into_iter()
+                .chain(cache.map(|cache| cache.join(UNSENT)))
+                .collect(),
             key: blake3::hash(all.as_bytes()).to_hex()[..32].to_owned(),
         }
     }
 
-    fn directory(&self) -> Option<PathBuf> {
-        let cache = self.cache.clone().or_else(node::cache::of_user)?;
-        Some(cache.join("unsent"))
+    /// Begins a file in each directory in turn.
+    pub(crate) fn drafts(&self) -> impl Iterator<Item = io::Result<Draft>> {
+        let directories = self
+            .directories
+            .iter()
+            .cloned()
+            .filter_map(node::cache::private_directory);
+        directories.map(|directory| {
+            let draft = NamedTempFile::with_prefix_in(DRAFT, directory)?;
+            // Without locks a job may fetch it early, which does no harm.
+            let _ = draft.as_file().lock();
+            Ok(Draft(draft))
+        })
     }
 
-    /// Adds a file with what `write` writes. It has its name only when that is on the disk.
-    pub(crate) fn add(&self, write: impl FnOnce(&File) -> io::Result<()>) -> io::Result<Saved> {
-        let directory = self.directory().and_then(node::cache::private_directory);
-        let directory = directory.ok_or(io::Error::other("it has no directory for a cache"))?;
-        let draft = NamedTempFile::with_prefix_in(DRAFT, &directory)?;
-        // Without locks a job may fetch it early, which does no harm.
-        let _ = draft.as_file().lock();
-        write(draft.as_file())?;
-        draft.as_file().sync_all()?;
+    /// Gives a draft its name. Call it when that is on the disk.
+    pub(crate) fn add(&self, Draft(draft): Draft, purpose: Purpose) -> io::Result<Saved> {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let path = directory.join(format!("{}-{:020}", self.key, now.as_nanos()));
-        let file = draft.persist(&path)?;
-        Ok(Saved { file, path })
+        let mut path = draft
+            .path()
+            .with_file_name(format!("{}-{:020}", self.key, now.as_nanos()));
+        if purpose == Purpose::Cleanup {
+            path.set_extension(CLEANUP);
+        }
+        Ok(Saved {
+            file: draft.persist(&path)?,
+            path,
+        })
     }
 
-    /// Returns the files that no job or container has taken, the oldest first. Removes those of any home that have expired.
-    pub(crate) fn take(&self) -> Vec<Saved> {
-        let entries = self.directory().and_then(|path| fs::read_dir(path).ok());
-        let mut paths = Vec::from_iter(entries.into_iter().flatten().flatten().map(|it| it.path()));
-        paths.sort();
+    /// Returns the files that no job or container has taken, the oldest first.
+    pub(crate) fn take(&self, purpose: Purpose) -> Vec<Saved> {
+        let entries = self
+            .directories
+            .iter()
+            .filter_map(|directory| fs::read_dir(directory).ok());
+        let mut paths = Vec::from_iter(entries.flatten().flatten().map(|entry| entry.path()));
+        paths.sort_by(|one, other| one.file_name().cmp(&other.file_name()));
+        let is_abandoned = |path: &Path| {
+            let age = fs::metadata(path)
+                .ok()
+                .and_then(|meta| meta.modified().ok()?.elapsed().ok());
+            age.is_some_and(|age| age > DRAFT_KEPT_FOR)
+        };
         let mut own = Vec::new();
         for path in paths {
-            let limit = match has_prefix(&path, DRAFT) {
-                true => DRAFT_KEPT_FOR,
-                false => KEPT_FOR,
-            };
-            let age = fs::metadata(&path).and_then(|meta| meta.modified());
-            if age.is_ok_and(|at| at.elapsed().is_ok_and(|age| age > limit)) {
+            let is_cleanup = path
+                .extension()
+                .is_some_and(|extension| extension == CLEANUP);
+            if has_prefix(&path, DRAFT) && is_abandoned(&path) {
                 Saved::open(path).into_iter().for_each(Saved::remove);
-            } else if has_prefix(&path, &self.key) {
+            } else if has_prefix(&path, &self.key) && is_cleanup == (purpose == Purpose::Cleanup) {
                 own.extend(Saved::open(path));
             }
         }

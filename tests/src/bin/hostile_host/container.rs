@@ -100,7 +100,9 @@ impl Container {
             index,
         });
         self.await_message(|message| match message {
-            ToHost::Chunk { data, .. } => Some(data.is_ok_and(|data| data.starts_with(SECRET))),
+            ToHost::Chunk { chunk, .. } => {
+                Some(chunk.is_ok_and(|chunk| chunk.data.starts_with(SECRET)))
+            }
             _ => None,
         })
     }
@@ -389,7 +391,7 @@ pub(super) fn run(setup: &RuntimeSetup, outside: &str, port: u16) {
     loop {
         match container.await_message(Some) {
             ToHost::Update(Update::Withdrawn) => container.tell(&ToHome::Saved {
-                has_any: false,
+                summaries: Vec::new(),
                 failure: None,
             }),
             ToHost::End => return,

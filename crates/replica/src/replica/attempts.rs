@@ -1,0 +1,114 @@
+//! Asking home first. A call whose result the replica cannot foresee logs an [`Attempt`], and waits until home has
+//! applied the log. If home has made the change, the replica makes it, too. The call is repeated, and takes the result.
+//!
+//! The kernel locks the directories or the file of a call, so no other call changes those meanwhile.
+
+use foldhash::HashMap;
+
+use super::{Answer, Refusal, Replica};
+use crate::attr::Time;
+use crate::log::Entry;
+use crate::messages::{Attempt, Change, Seq, Verdict};
+use crate::name::{NodeId, Place};
+
+/// What tells a waiting call from all others: the name that it gives to a file, or else the file.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) enum Caller {
+    Name(Place),
+    File(NodeId),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Attempts {
+    /// Each with the time of its call.
+    open: HashMap<Seq, (Attempt, Time)>,
+    results: HashMap<Caller, Answer<()>>,
+}
+
+/// Whether home still has to hear of a change of names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum AtHome {
+    Unmade,
+    Made,
+}
+
+impl Replica {
+    /// Asks home to make a change. The call has to return this refusal.
+    pub(super) fn attempt<T>(&mut self, attempt: Attempt, now: Time) -> Answer<T> {
+        let seq = self.log.head + 1;
+        let node = self.node_mut(attempt.subject())?;
+        node.changed = seq;
+        let change = attempt.clone().change();
+        let places = change.iter().flat_map(Change::places);
+        self.pending_names
+            .extend(places.map(|place| (place.clone(), seq)));
+        self.log
+            .push(Entry::Change(Change::Attempt(seq, attempt.clone())));
+        self.attempts.open.insert(seq, (attempt, now));
+        Err(Refusal::Await(self.barrier()))
+    }
+
+    /// Returns whether a call is repeated because home has made its change. It fails as that change has.
+    pub(super) fn has_asked(&mut self, caller: impl FnOnce() -> Caller) -> Answer<bool> {
+        match self.attempts.results.is_empty() {
+            true => Ok(false),
+            false => self
+                .attempts
+                .results
+                .remove(&caller())
+                .map_or(Ok(false), |result| result.map(|()| true)),
+        }
+    }
+
+    pub(super) fn conclude_attempt(&mut self, seq: Seq, verdict: Verdict) {
+        let Some((attempt, now)) = self.attempts.open.remove(&seq) else {
+            return;
+        };
+        let result = match verdict {
+            Verdict::Made => self.follow(&attempt, AtHome::Made, now),
+            Verdict::Postponed => self.follow(&attempt, AtHome::Unmade, now),
+            Verdict::Refused(errno) => Err(Refusal::Errno(errno)),
+        };
+        let id = attempt.subject();
+        let caller = match attempt {
+            // Its call goes on, and may have to ask for more.
+            Attempt::Open(_) if result.is_ok() => return,
+            Attempt::Create { place, .. }
+            | Attempt::Link { place, .. }
+            | Attempt::Rename { to: place, .. } => Caller::Name(place),
+            _ => Caller::File(id),
+        };
+        self.attempts.results.insert(caller, result);
+        self.collect(id);
+    }
+
+    /// Makes the change of an attempt, before any later update of home is taken in.
+    fn follow(&mut self, attempt: &Attempt, at_home: AtHome, now: Time) -> Answer<()> {
+        match attempt {
+            Attempt::Create { place, node, .. } => self.name_new_file(place, *node, at_home, now),
+            Attempt::Link { place, node } => self.add_name(place, *node, at_home, now),
+            Attempt::Rename {
+                from,
+                to,
+                is_exchange,
+                ..
+            } => self.move_name((from, to), *is_exchange, at_home, now),
+            Attempt::Open(file) => self.note_opened(file.node),
+            Attempt::Allocate {
+                file,
+                range,
+                keeps_size,
+            } => {
+                let size = (!keeps_size).then_some(range.end);
+                self.note_opened(file.node)
+                    .and_then(|()| self.grow(file.node, size, at_home, now))
+            }
+            Attempt::Measure(id) => {
+                self.note_measured(*id);
+                Ok(())
+            }
+            // The repeated call logs them as usual, which changes nothing more at home.
+            Attempt::Mode { .. } | Attempt::Xattr { .. } => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Contents that can change while size and times stay: a write to a mapped page that is dirty already sets no time, and
+//! some file systems have no true ctime. No host keeps such a content, and home compares it with what it has sent.
+
+use std::fs::File;
+use std::os::fd::AsFd;
+
+use foldhash::HashMap;
+use replica::NodeId;
+use rustix::fs::OFlags;
+use rustix::io::Result;
+
+use super::content::read_chunk;
+use super::{Mirror, mounts};
+
+/// What the replica has of one such file.
+#[derive(Default)]
+pub(super) struct Doubt {
+    /// Of the chunks that it has been sent, by their indices.
+    digests: HashMap<u64, blake3::Hash>,
+    /// Whether it also has parts that a job has written.
+    is_written: bool,
+    /// Whether a process at home has had the file open for writing at the last check.
+    pub(super) has_writer: bool,
+}
+
+impl Mirror {
+    /// Whether another process may have a file open for writing. `file` is open for reading only.
+    pub(super) fn has_other_writer(&self, id: NodeId, file: &File) -> bool {
+        // A network file system refuses leases for other reasons, too.
+        self.mount_of(id).is_ok_and(|mount| mount.is_local)
+            && !self.has_own_writer(id)
+            && sys::lease::has_writer(file.as_fd())
+    }
+
+    fn has_own_writer(&self, id: NodeId) -> bool {
+        self.unfinished.has_writer(id) || self.locks.holds(id)
+    }
+
+    fn has_true_version(&self, id: NodeId) -> bool {
+        self.mount_of(id)
+            .is_ok_and(|mount| mount.volume.has_true_versions)
+    }
+
+    /// Records that a chunk of an open `file` is sent. Returns whether the file's version vouches for it.
+    pub(super) fn vouch(&mut self, (id, index): (NodeId, u64), file: &File, data: &[u8]) -> bool {
+        // Beside our own descriptor the kernel tells of no other.
+        let has_writer = self.has_own_writer(id) || self.has_other_writer(id, file);
+        if !has_writer && self.has_true_version(id) && !self.doubts.contains_key(&id) {
+            return true;
+        }
+        let doubt = self.doubts.entry(id).or_default();
+        doubt.has_writer |= has_writer;
+        doubt
+            .digests
+            .entry(index)
+            .or_insert_with(|| blake3::hash(data));
+        false
+    }
+
+    /// Records that a job has written a file.
+    pub(super) fn note_written(&mut self, id: NodeId) {
+        match self.has_true_version(id) {
+            true => _ = self.doubts.remove(&id),
+            false => {
+                _ = self.doubts.insert(
+                    id,
+                    Doubt {
+                        is_written: true,
+                        ..Doubt::default()
+                    },
+                )
+            }
+        }
+    }
+
+    /// Gives a file another version, although its stamp may be the same.
+    pub(super) fn renew(&mut self, id: NodeId) -> Result<()> {
+        self.doubts.remove(&id);
+        let known = self.known_mut(id)?;
+        (known.epoch, known.token) = (known.epoch.wrapping_add(1), mounts::random());
+        self.refresh(id)
+    }
+
+    /// Compares the doubtful files that are `due` with what the replica has.
+    pub(super) fn resolve_doubts(&mut self, is_due: impl Fn(&Doubt) -> bool) {
+        let due = self.doubts.iter().filter(|(_, doubt)| is_due(doubt));
+        for id in Vec::from_iter(due.map(|(id, _)| *id)) {
+            // The replica has been told that the file is gone, or the job meets the error itself.
+            if self.resolve_doubt(id).is_err() {
+                self.doubts.remove(&id);
+            }
+        }
+    }
+
+    fn resolve_doubt(&mut self, id: NodeId) -> Result<()> {
+        let file = self.open_file(id, OFlags::RDONLY)?;
+        let Some(mut doubt) = self.doubts.remove(&id) else {
+            return Ok(());
+        };
+        // Before the content is read: otherwise a last write could follow that.
+        let has_other_writer = self.has_other_writer(id, &file);
+        doubt.has_writer = has_other_writer || self.has_own_writer(id);
+        let size = self.known(id)?.stamp.size;
+        let differs = |(index, digest): (&u64, &blake3::Hash)| {
+            read_chunk(&file, *index, size).map(|data| blake3::hash(&data)) != Ok(*digest)
+        };
+        let is_unknown = doubt.is_written && (has_other_writer || !self.mount_of(id)?.is_local);
+        if is_unknown || doubt.digests.iter().any(differs) {
+            return self.renew(id);
+        } else if doubt.has_writer || !self.has_true_version(id) {
+            self.doubts.insert(id, doubt);
+        }
+        Ok(())
+    }
+}
