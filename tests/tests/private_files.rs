@@ -35,7 +35,8 @@ fn private_neighbours_of_a_file_are_not_prefetched() {
     let cluster = Cluster::of(2, "");
     let script = r#"mkdir -m 700 ../.ssh ../mail; mkdir ../.tool open
         for directory in ../.ssh ../mail ../.tool open; do
-            for n in $(seq 20); do secret 40k $directory/$n; done; for name in a b c d e f; do echo > $directory/$name; done
+            for n in $(seq 20); do secret 40k $directory/$n; done; for name in a b c d e f; do echo > $directory/$name
+            done
         done
         chmod 600 ../.ssh/1; sleep 1.1
         for directory in open ../.ssh ../mail ../.tool; do
@@ -57,7 +58,8 @@ fn private_neighbours_of_a_file_are_not_prefetched() {
 #[test]
 fn a_key_that_an_earlier_run_has_read_is_not_sent_ahead() {
     let cluster = Cluster::of(2, "");
-    let script = r#"mkdir -m 700 ../.ssh; echo > ../.ssh/config; secret 1000k ../.ssh/key; chmod 600 ../.ssh/key; sleep 1.1
+    let script = r#"mkdir -m 700 ../.ssh; echo > ../.ssh/config; secret 1000k ../.ssh/key; chmod 600 ../.ssh/key
+    sleep 1.1
         job() { NAME=$1 sent python3 -c 'import os, time; open("../.ssh/" + os.environ["NAME"], "rb").read(); time.sleep(0.3)'; }
         job key; job config"#;
     let sent = in_project(&cluster, script);
@@ -76,8 +78,10 @@ fn a_key_that_an_earlier_run_has_read_is_not_sent_ahead() {
 fn private_files_are_read_run_and_mapped_but_not_cached() {
     let cluster = Cluster::of(2, "");
     let script = r#"for kind in closed open; do
-            secret 9k $kind.small; secret 3M $kind.long; secret 9k $kind.mapped; secret 5M $kind.library; secret 9k $kind.input
-            secret 5M $kind.program; cat /bin/echo $kind.program > joined; mv joined $kind.program; chmod +x $kind.program
+            secret 9k $kind.small; secret 3M $kind.long; secret 9k $kind.mapped; secret 5M $kind.library
+            secret 9k $kind.input
+            secret 5M $kind.program; cat /bin/echo $kind.program > joined; mv joined $kind.program
+            chmod +x $kind.program
         done
         chmod go= closed.*; sleep 1.1
         for kind in closed open; do

@@ -24,7 +24,8 @@ fn other_users_of_the_host_read_neither_replica_nor_cache() {
     let Some(site) = Site::of(1) else { return };
     let job = site.spawn(
         1,
-        r#"mkdir -m 700 private; cd private; echo secret word > given; mkdir small; mount -t tmpfs -o size=4k none small; echo > small/full
+        r#"mkdir -m 700 private; cd private; echo secret word > given; mkdir small
+        mount -t tmpfs -o nr_inodes=2 none small; echo > small/full
         mosexec --whole --ssh h2 --linger 0 cp given small 2> /dev/null
         mosexec -q --whole --ssh h2 --linger 0 sh -c 'cp given made; echo begun > ../said; exec cat'"#,
     );

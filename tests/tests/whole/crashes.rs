@@ -40,13 +40,14 @@ fn kill_the_deputy_and_fetch(before_kill: &str) {
         halt $deputy; kill -CONT $inner; await 'pgrep -f "^sleep 1000" > /dev/null'; {before_kill}
         kill -9 $deputy; kill -CONT $job
         wait $job 2> /dev/null; echo $?; {NOTHING_LEFT}; grep -c -e --fetch said; echo home > both; ls -d old gone
-        $W true 2>&1; $W --fetch 2>&1 | sed "s|$PWD/||g"; echo ${{PIPESTATUS[0]}}
+        $W true 2>&1 | sed "s|$PWD/||g; s/ls > .* ago/.../"; $W --fetch 2>&1 | sed "s|$PWD/||g"; echo ${{PIPESTATUS[0]}}
         cat new/* both* half; cmp long expected; dated_back .; ls -d old gone 2> /dev/null; $W --fetch 2>&1"#
     ));
     assert_eq!(
         said.stdout,
         "137\n1\ngone\nold\n\
-         mosexec: changes of an earlier job are missing here: `mosexec --whole --embedded 2 --fetch` gets them, and --discard drops them\n\
+         mosexec: changes of `sh -c touch ready; ..., are missing here: both, half, long and 2 more\n\
+         mosexec: `mosexec --whole --embedded 2 --fetch` gets them, and --discard drops them\n\
          mosexec: half is incomplete, and dated back to 1970\n\
          mosexec: both has been changed both at home and by the job: the job's version is both.conflict-2-1\n\
          mosexec: the changes of 5 files are fetched from 2\n74\n1\nmade\nhome\njob\npart\n./half\n\
@@ -55,7 +56,7 @@ fn kill_the_deputy_and_fetch(before_kill: &str) {
     );
 }
 
-/// strace kills the deputy when it is about to date a file back, which it has just written.
+/// strace holds the deputy in the write of a file.
 #[test]
 fn a_deputy_that_is_killed_within_a_batch_leaves_no_file_that_looks_finished() {
     // Either of the two survivors is enough.
@@ -63,9 +64,10 @@ fn a_deputy_that_is_killed_within_a_batch_leaves_no_file_that_looks_finished() {
         let said = run(&format!(
             r#"{PAUSE}pause 'kill -STOP $$; until [ -e go ]; do sleep 0.05; done; exec 3> half; echo part >&3; sleep 1000'
             kill -CONT $job; await '! grep -q "^State:.T" /proc/$inner/status'; {disable}
-            strace -f -p $deputy -o /dev/null -e trace=utimensat -P $PWD/half -e inject=utimensat:signal=KILL 2> attached &
-            await 'grep -qs attached attached'; touch go; await 'test -s half && test -n "$(dated_back half)"'
-            kill -CONT $job; wait; {NOTHING_LEFT}; grep -c 'half is incomplete' said"#
+            strace -f -p $deputy -o /dev/null -e trace=pwrite64 -P $PWD/half -e inject=pwrite64:delay_exit=1000s 2> attached & tracer=$!
+            await 'grep -qs attached attached'; touch go; await 'test -s half'; kill -9 $deputy $tracer
+            await 'test -n "$(dated_back half)"'
+            kill -CONT $job; wait 2> /dev/null; {NOTHING_LEFT}; grep -c 'half is incomplete' said"#
         ));
         assert_eq!(said.stdout, "1\n", "{said:?}");
     }
@@ -134,23 +136,130 @@ fn a_fetch_that_waits_for_a_stopped_runtime_ends_with_its_container() {
     assert_eq!(said.stdout, "137\n", "{said:?}");
 }
 
+/// Defines `behind COMMANDS`, which runs a job on the disk `small`. Home fills that disk when the job has started, so
+/// the job's writes succeed. The job's messages are in `said`.
+const FILLED: &str = r#"head -c 3000000 /dev/urandom > given; mkdir small
+cat > filled <<'END'
+mount -t tmpfs -o size=4m none small; cd small
+behind() {
+    rm -f ../begun ../go; $W sh -c "touch ../begun; until [ -e ../go ]; do sleep 0.02; done; $1" 2> ../said &
+    until [ -e ../begun ]; do sleep 0.02; done; cat ../given ../given 2> /dev/null > filler; touch ../go; wait $!
+    echo $?
+}
+END
+"#;
+
+fn on_a_filled_disk(script: &str) -> String {
+    output(&format!(
+        "{FILLED}cat filled - > script <<'END'\n{script}\nmosctl containers --end\nEND\nW=$W unshare -rm sh script"
+    ))
+}
+
 #[test]
 fn what_a_full_disk_has_refused_is_fetched_when_it_has_room() {
-    let said = output(
-        r#"head -c 3000000 /dev/urandom > given; mkdir small
-        cat > script <<'END'
-mount -t tmpfs -o size=4m none small; cd small; cp ../given filler; echo old > result
-$W sh -c 'cp ../given part; mv part result' 2> ../said; echo $?; cat result; grep -c 'No space left\|--fetch' ../said
-$W -q cat result; $W --fetch 2> /dev/null; echo $?
-$W --linger 0 true 2>&1 | grep -c -e --fetch; rm filler; $W --fetch 2> /dev/null; echo $?; cmp ../given result; ls; $W true
-$W cp ../given more 2> /dev/null; $W --discard 2>&1; $W true; mosctl containers --end
-END
-        W=$W unshare -rm sh script"#,
+    let said = on_a_filled_disk(
+        r#"echo old > result; behind 'cp ../given part; mv part result'; cat result
+        grep -c 'No space left\|--fetch' ../said
+$W -q cat result; $W --fetch 2> /dev/null; echo $?; cat result
+$W --linger 0 true 2>&1 | grep -c -e --fetch; rm filler; $W --fetch 2> /dev/null; echo $?; cmp ../given result; ls -A
+$W true
+rm result; behind 'cp ../given more'; $W --discard 2>&1; $W true"#,
     );
     assert_eq!(
         said,
-        "74\nold\n2\nold\n74\n1\n0\nresult\nmosexec: the changes that 2 has kept are discarded\n"
+        "74\nold\n2\nold\n125\nold\n1\n0\nresult\n74\nmosexec: the changes that 2 has kept are discarded\n"
     );
+}
+
+#[test]
+fn after_a_failure_home_removes_truncates_and_replaces_nothing() {
+    let said = on_a_filled_disk(
+        r#"for name in moved cut patched replaced again; do cp ../given ../$name; done; mkdir ../tree
+        echo leaf > ../tree/leaf
+behind 'mv ../moved .; cd ..; : > cut; echo x | dd of=patched conv=notrunc status=none; sed -i 1d replaced; rm -r tree again
+    echo new > again; echo made > made; echo scratch > scratch; sync scratch; rm scratch'
+check() { for name in moved cut patched replaced again; do cmp -s ../given ../$name && printf y || printf n; done
+cat ../tree/leaf ../made; }
+check; grep -c 'an earlier change has failed' ../said; test -e ../scratch; echo $?
+$W --fetch 2> /dev/null; echo $?; check
+rm filler; $W --fetch 2> /dev/null; echo $?; check 2> /dev/null; cmp ../given moved; cat ../again ../cut
+ls -A .. | grep -c 'sed\|fetch'"#,
+    );
+    assert_eq!(
+        said,
+        "74\nyyyyyleaf\nmade\n8\n1\n125\nyyyyyleaf\nmade\n0\nnnnnnmade\nnew\n0\n"
+    );
+}
+
+#[test]
+fn changes_are_saved_on_a_host_that_has_room_for_one_copy() {
+    let said = on_a_filled_disk(
+        r#"mkdir ../host; mount -t tmpfs -o size=4500k none ../host; mkdir ../host/tmp
+        mount --bind ../host/tmp /var/tmp
+export XDG_STATE_HOME=$HOME/host HOMENODE_CACHE=$HOME/host/cache; behind 'cp ../given result'
+grep -c 'not lost' ../said
+mount -o remount,size=20m ../host; rm filler; $W --fetch 2> /dev/null; cmp ../given result && echo fetched"#,
+    );
+    assert_eq!(said, "74\n1\nfetched\n");
+}
+
+#[test]
+fn changes_that_cannot_be_saved_wait_for_room() {
+    let said = on_a_filled_disk(
+        r#"mkdir ../host; mount -t tmpfs -o size=100k none ../host
+export XDG_STATE_HOME=$HOME/host HOMENODE_CACHE=$HOME/host/cache; behind 'cp ../given result'
+grep -c 'cannot save' ../said
+mount -o remount,size=20m ../host; rm filler; $W --fetch 2> /dev/null; cmp ../given result && echo fetched"#,
+    );
+    assert_eq!(said, "74\n1\nfetched\n");
+}
+
+#[test]
+fn saved_changes_outlast_a_holiday_and_the_cache() {
+    let said = on_a_filled_disk(
+        r#"behind 'cp ../given result'; mosctl containers --end; rm -r filler ../.cache; cd ..
+touch -d '400 days ago' .local/state/homenode/unsent/*; $W true 2>&1 | grep -o 'saved .*' | sed "s|$PWD||"
+# The last release has saved them here.
+mkdir -p .cache/unsent; mv .local/state/homenode/unsent/* .cache/unsent; $W --fetch 2> /dev/null
+cmp given small/result && echo fetched"#,
+    );
+    assert_eq!(
+        said,
+        "74\nsaved 400 days ago, are missing here: /small/result\nfetched\n"
+    );
+}
+
+#[test]
+fn a_lost_job_removes_its_incomplete_targets() {
+    let said = run(&format!(
+        r#"printf '%s\n' 'all: download joined done' 'done: ; echo whole > $@' \
+            'download: ; {{ echo part; sleep $(PAUSE); echo rest; }} > $@' 'joined: ; echo part > $@; sleep $(PAUSE); echo rest >> $@' > Makefile
+        for loss in 'kill -9 $deputy' 'mosctl containers --end'; do
+            rm -f download joined done; $W make -s -j3 PAUSE=1000 2> /dev/null & job=$!
+            await 'test -s download -a -s joined -a -s done'; $W sync joined done
+            deputy=$(mosctl containers | awk 'NR == 2 {{ print $2 }}')
+            eval $loss; wait $job 2> /dev/null; {NOTHING_LEFT}; $W make -j1 PAUSE=0 | grep -c whole
+            cat download joined | xargs
+        done"#
+    ));
+    assert_eq!(
+        said.stdout,
+        "0\npart rest part rest\n".repeat(2),
+        "{said:?}"
+    );
+}
+
+#[test]
+fn a_fetch_gets_the_results_so_far_of_a_job_that_runs_on() {
+    let said = run(&format!(
+        r#"{PAUSE}pause 'kill -STOP $$; echo 1 > epoch; kill -STOP $$; echo 2 > epoch; kill -STOP $$; sleep 1000'
+        halt $deputy
+        for _ in 1 2; do
+            kill -CONT $inner; sleep 0.2; await 'grep -q "^State:.T" /proc/$inner/status'
+            $W --host-timeout 1h --fetch 2>&1 | grep -c 'still runs'; cat epoch*
+        done; kill -9 $deputy; kill -CONT $job; wait 2> /dev/null"#
+    ));
+    assert_eq!(said.stdout, "1\n1\n1\n2\n", "{said:?}");
 }
 
 /// A peer that does not read keeps the runtime alive, so home withdraws the failed change while the container ends.
@@ -159,7 +268,7 @@ fn what_a_full_disk_has_refused_outlasts_the_end_of_a_running_job() {
     let said = output(
         r#"head -c 3000000 /dev/urandom > given; mkdir small
         cat > script <<'END'
-mount -t tmpfs -o size=1m none small
+mount -t tmpfs -o nr_inodes=1 none small
 python3 -c 'import socket as s, time; own = s.create_server("socket", family=s.AF_UNIX); time.sleep(1000)' & peer=$!
 until [ -e socket ]; do sleep 0.02; done
 $W python3 -c 'import shutil, socket as s, time
@@ -168,25 +277,19 @@ try: own.sendall(bytes(50_000_000))
 except TimeoutError: open("ready", "w").close(); time.sleep(1000)' 2> said & job=$!
 until [ -e ready ]; do sleep 0.02; done
 mosctl containers --end & wait $job 2> /dev/null; kill $peer; wait 2> /dev/null; grep -c -e --fetch said
-mount -o remount,size=8m small; $W --linger 0 --fetch 2> /dev/null; cmp given small/given && echo fetched
+mount -o remount,nr_inodes=9 small; $W --linger 0 --fetch 2> /dev/null; cmp given small/given && echo fetched
 END
         W=$W unshare -rm sh script"#,
     );
     assert_eq!(said, "1\nfetched\n");
 }
 
+/// A limit of the deputy refuses the write.
 #[test]
 fn an_fsync_fails_if_home_cannot_write_the_file() {
-    let said = run(r#"unshare -rm sh -c "mount -t tmpfs -o size=1m none /mnt
-            $W --linger 0 dd if=/dev/zero of=/mnt/file bs=2M count=1 conv=fsync; echo \$?""#);
-    assert_eq!(said.stdout, "1\n", "{said:?}");
-}
-
-#[test]
-fn saved_changes_expire() {
-    let said = output(&format!(
-        r#"mkdir -p .cache/unsent; chmod 700 .cache; cd .cache/unsent; touch -d '15 days ago' old; touch -d '13 days ago' young
-        $W --linger 0 true; {NOTHING_LEFT}; ls"#
-    ));
-    assert_eq!(said, "young\n");
+    let said = run(
+        r#"$W true; prlimit --fsize=1000000 --pid $(mosctl containers | awk 'NR == 2 { print $2 }')
+        for file in file /tmp/file; do $W -q dd if=/dev/zero of=$file bs=2M count=1 conv=fsync; echo $?; done"#,
+    );
+    assert_eq!(said.stdout, "1\n1\n", "{said:?}");
 }

@@ -4,7 +4,7 @@ use super::{NOTHING_LEFT, output, run};
 
 /// Defines `which`, which prints a number that only this container has.
 const WHICH: &str =
-    "which() { $W bash -c 'cat /dev/shm/id 2> /dev/null || echo $SRANDOM | tee /dev/shm/id'; }; ";
+    "which() { $W bash -c 'cat /dev/id 2> /dev/null || echo $SRANDOM | tee /dev/id'; }; ";
 
 #[test]
 fn later_and_concurrent_jobs_share_a_container_until_it_is_ended() {

@@ -36,6 +36,46 @@ fn flock_holds_in_both_directions_for_files_and_directories() {
 }
 
 #[test]
+fn the_lock_of_an_inherited_output_is_that_of_its_open_file() {
+    let said = as_natively(&format!(
+        r#"{HOLDING}try() {{ flock -n file true; echo -n $?; }}
+        hold flock file sh -c 'echo; cat'; $W flock -n 9 9>> file; echo -n $?
+        $W sh -c 'echo > waits; flock 9; cat last >&9' 9>> file {{COPROC[1]}}>&- & await 'test -e waits'
+        echo holder > last; release; wait; cat file
+        hold bash -c "exec $W sh -c 'flock 9; echo; read go; seq 9999 >&9; flock -u 9; echo; cat' 9> file"
+        try; echo >&${{COPROC[1]}}; flock file wc -l file; release
+        exec 9> file; $W flock 9; try; $W flock -n 9; echo -n $?; $W flock -u 9; try"#
+    ));
+    assert_eq!(said, "1holder\n19999 file\n100");
+}
+
+#[test]
+fn a_32_bit_program_excludes_home() {
+    let said = as_natively(&format!(
+        r#"{HOLDING}{RECORDS}cat > lock.c <<'END'
+static int call(int number, int a, int b, void *c, int d) {{
+    __asm__ volatile("int $0x80" : "+a"(number) : "b"(a), "c"(b), "d"(c), "S"(d) : "memory");
+    return number;
+}}
+void _start(void) {{
+    static short record[12] = {{1}};
+    char said[] = {{'0' + !call(143, 3, 6, 0, 0), '0' + !call(221, 3, 13, record, 0), '0' + !call(55, 3, 6, record, 0)}};
+    call(4, 1, (int)said, (void *)3, 0);
+    call(1, 0, 0, 0, 0);
+}}
+END
+        gcc -m32 -nostdlib -static -fno-pie -fno-stack-protector -o lock lock.c
+        ./lock 3<> file > /dev/null 2>&1 || {{ echo 'no 32-bit programs'; exit; }}
+        try() {{ $W sh -c './lock 3<> file'; echo; }}
+        try; hold flock file sh -c 'echo; cat'; try; release; hold python3 lock.py r+ write hold; try; release"#
+    ));
+    if said == "no 32-bit programs\n" {
+        return eprintln!("NOT RUN: this kernel does not run 32-bit programs");
+    }
+    assert_eq!(said, "111\n011\n100\n");
+}
+
+#[test]
 fn record_locks_hold_in_both_directions() {
     let said = as_natively(&format!(
         r#"{HOLDING}{RECORDS}for held in 'r read' 'r+ write'; do

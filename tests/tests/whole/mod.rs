@@ -2,13 +2,18 @@
 
 mod confined;
 mod crashes;
+mod file_systems;
 mod files;
 mod hosts;
 mod inheritance;
 mod lingering;
 mod locks;
+mod looks;
+mod mounts;
 mod network;
+mod secrets;
 mod terminal;
+mod versions;
 
 use std::process::{Command, Stdio};
 
@@ -27,7 +32,8 @@ const NOTHING_LEFT: &str = "await '! pgrep \"^homen|mosexec\" > /dev/null'";
 
 /// Runs a script of bash in a new directory, which is its home.
 fn run(script: &str) -> Said {
-    let directory = tempfile::tempdir().expect("a directory");
+    let above = std::env::var_os(file_systems::HOMES).map_or_else(std::env::temp_dir, Into::into);
+    let directory = tempfile::tempdir_in(above).expect("a directory");
     let mut command = Command::new("setsid");
     command
         .args(["-w", "bash", "-c", &format!("{PRELUDE}{script}")])

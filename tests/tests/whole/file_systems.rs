@@ -1,0 +1,63 @@
+//! The other tests of whole jobs once more, with the user's files on an overlay, on btrfs and on sshfs.
+
+use std::path::Path;
+use std::process::Command;
+
+/// Names the directory in which scripts get their homes.
+pub(super) const HOMES: &str = "WHOLE_TESTS_IN";
+/// Each test gets another `/tmp`, but keeps this.
+const MOUNTED: &str = "/mnt";
+
+/// Runs `script`, which mounts a file system at `$1`, and then each test whose name begins with none of `left_out`.
+fn campaign(script: &str, left_out: &[&str]) {
+    let kinds = std::fs::read_to_string("/proc/filesystems").expect("the kernel's file systems");
+    if !nix::unistd::geteuid().is_root() {
+        return eprintln!("NOT RUN: mounts need root");
+    } else if script.contains("btrfs") && !kinds.contains("btrfs") {
+        return eprintln!("NOT RUN: this kernel lacks btrfs");
+    }
+    let mut mount = Command::new("bash");
+    mount.args(["-ec", script, "mount", MOUNTED]);
+    assert!(mount.current_dir("/tmp").status().unwrap().success());
+    let this = std::env::current_exe().unwrap();
+    let listed = Command::new(&this).arg("--list").output().unwrap().stdout;
+    let listed = String::from_utf8(listed).unwrap();
+    let is_wanted = |name: &&str| {
+        let mut left_out = left_out.iter().chain(&["file_systems::"]);
+        !left_out.any(|start| name.starts_with(start))
+    };
+    let fails = |name: &&str| {
+        let mut test = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("runner/isolated"));
+        test.arg(&this).args(["--exact", name]).env(HOMES, MOUNTED);
+        !test.status().unwrap().success()
+    };
+    let names = listed.lines().filter_map(|it| it.strip_suffix(": test"));
+    let names = Vec::from_iter(names.filter(is_wanted));
+    assert!(names.len() > 50, "{listed}");
+    assert_eq!(Vec::from_iter(names.into_iter().filter(fails)), [""; 0]);
+}
+
+#[test]
+fn campaign_on_an_overlay() {
+    campaign(
+        "mkdir lower upper work; mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work none $1",
+        &[],
+    );
+}
+
+#[test]
+fn campaign_on_btrfs() {
+    campaign(
+        "truncate -s 8G disk; mkfs.btrfs -q disk; mount -o loop disk $1",
+        &[],
+    );
+}
+
+#[test]
+fn campaign_on_sshfs() {
+    campaign(
+        r"mkdir server; printf '#!/bin/sh\nexec /usr/lib/openssh/sftp-server\n' > sftp; chmod +x sftp
+        sshfs -o ssh_command=$PWD/sftp,allow_other here:$PWD/server $1",
+        &[],
+    );
+}
