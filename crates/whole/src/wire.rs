@@ -60,7 +60,7 @@ pub enum Question {
     /// Raises a lock, without waiting.
     Lock(NodeId, Lock),
     TestLock(NodeId, Record),
-    /// Does flock(2) on the file of a [`Log`](crate::job::Channel::Log), without waiting. `EINPROGRESS`: home has not
+    /// Does flock(2) on the regular file of an output, without waiting. `EINPROGRESS`: home has not
     /// written all its bytes yet.
     LockOutput(StreamId, replica::Level),
     Bind(Twin, Binding),

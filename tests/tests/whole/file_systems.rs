@@ -18,10 +18,20 @@ fn campaign(script: &str, left_out: &[&str]) {
     }
     let mut mount = Command::new("bash");
     mount.args(["-ec", script, "mount", MOUNTED]);
-    assert!(mount.current_dir("/tmp").status().unwrap().success());
-    let this = std::env::current_exe().unwrap();
-    let listed = Command::new(&this).arg("--list").output().unwrap().stdout;
-    let listed = String::from_utf8(listed).unwrap();
+    assert!(
+        mount
+            .current_dir("/tmp")
+            .status()
+            .expect("a program of the tests")
+            .success()
+    );
+    let this = std::env::current_exe().expect("a program of the tests");
+    let listed = Command::new(&this)
+        .arg("--list")
+        .output()
+        .expect("a program of the tests")
+        .stdout;
+    let listed = String::from_utf8_lossy(&listed);
     let is_wanted = |name: &&str| {
         let mut left_out = left_out.iter().chain(&["file_systems::"]);
         !left_out.any(|start| name.starts_with(start))
@@ -29,7 +39,7 @@ fn campaign(script: &str, left_out: &[&str]) {
     let fails = |name: &&str| {
         let mut test = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("runner/isolated"));
         test.arg(&this).args(["--exact", name]).env(HOMES, MOUNTED);
-        !test.status().unwrap().success()
+        !test.status().expect("a program of the tests").success()
     };
     let names = listed.lines().filter_map(|it| it.strip_suffix(": test"));
     let names = Vec::from_iter(names.filter(is_wanted));

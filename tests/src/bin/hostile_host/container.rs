@@ -185,6 +185,11 @@ impl Container {
         fs::write("own", "").unwrap();
         fs::write(outside.join("moved"), "").unwrap();
         let [here, own] = [work, &work.join("own")].map(|path| self.find(path));
+        // After a failure home leaves out all that destroys or needs that file, and would not check it.
+        let [written, grown, punched] = ["written", "grown", "punched"].map(|name| {
+            fs::write(outside.join(name), "some bytes").unwrap();
+            seen(self.find(&outside.join(name)))
+        });
         let [dir, secret, node, removed, moved] =
             ["", "secret", "mode", "removed", "moved"].map(|name| self.find(&outside.join(name)));
         let lock = Lock {
@@ -211,17 +216,39 @@ impl Container {
         let (name, value) = (b"user.a".to_vec().into(), Some(vec![1].into()));
         for (what, path, change) in [
             (
+                "remove",
+                "removed",
+                Change::Remove {
+                    place: place(dir, "removed"),
+                    file: seen(removed),
+                },
+            ),
+            (
                 "write",
-                "mode",
+                "written",
                 Change::Write {
-                    file,
-                    offset: 0,
+                    file: written,
+                    offset: 99,
                     is_append: false,
                     data,
                 },
             ),
-            ("truncate", "mode", Change::Truncate { file, size: 9 }),
-            ("punch", "mode", Change::Punch { file, range: 0..9 }),
+            (
+                "truncate",
+                "grown",
+                Change::Truncate {
+                    file: grown,
+                    size: 99,
+                },
+            ),
+            (
+                "punch",
+                "punched",
+                Change::Punch {
+                    file: punched,
+                    range: 0..9,
+                },
+            ),
             ("chmod", "mode", Change::Mode { node, mode: 0o777 }),
             ("setxattr", "mode", Change::Xattr { node, name, value }),
             (
@@ -239,14 +266,6 @@ impl Container {
                 Change::Link {
                     place: place(here, "linked"),
                     node: secret,
-                },
-            ),
-            (
-                "remove",
-                "removed",
-                Change::Remove {
-                    place: place(dir, "removed"),
-                    file: seen(removed),
                 },
             ),
             (
@@ -357,12 +376,12 @@ pub(super) fn run(setup: &RuntimeSetup, outside: &str, port: u16) {
     });
     let (work, outside) = (PathBuf::from(spec.directory), Path::new(outside));
     std::env::set_current_dir(&work).unwrap();
-    container.try_links(&work, outside);
     let attempts = [
         container.try_files(&work, outside),
         container.try_sockets(outside, port),
     ]
     .concat();
+    container.try_links(&work, outside);
     let obtained = attempts.iter().filter(|(_, has_worked)| *has_worked);
     let obtained = String::from_iter(obtained.map(|(what, _)| format!("{what}\n")));
     fs::write(
