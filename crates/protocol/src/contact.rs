@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 /// Silence from which no further process goes to the node. Nodes are probed once a second.
 pub const SILENT_AFTER: Duration = Duration::from_secs(4);
 /// Silence of which the user is told. A single lost connection has been replaced by then.
-const REPORTED_AFTER: Duration = Duration::from_secs(7);
+pub const REPORTED_AFTER: Duration = Duration::from_secs(7);
 /// Shortest wait for a node whose programs can start again. Most networks find another route sooner.
 pub const SHORT_WAIT: Duration = Duration::from_secs(15);
 /// Default of the longest wait: about as long as TCP retransmits (`tcp_retries2`).

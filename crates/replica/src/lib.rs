@@ -24,6 +24,7 @@ pub mod acl;
 mod attr;
 mod content;
 mod directory;
+pub mod event;
 mod lock;
 mod log;
 mod messages;

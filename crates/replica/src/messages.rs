@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use crate::attr::{Attr, Kind, Time};
+use crate::event::Event;
 use crate::lock::Lock;
 use crate::name::{Name, NodeId, Place};
 use crate::volume::{Mount, Volume};
@@ -68,6 +69,8 @@ pub enum Update {
     },
     /// A request about this directory has failed with this errno.
     Unlisted(NodeId, i32),
+    /// A name exists, but its directory does not list it.
+    Hidden(Place),
     /// Home has changed a file.
     Changed(Found),
     /// These files have no name at home any more. Home remembers them until [`Change::Release`].
@@ -92,6 +95,8 @@ pub enum Update {
     Mounts(Vec<Mount>),
     /// What has become of the [`Change::Attempt`] with this number.
     Attempted(Seq, Verdict),
+    /// What processes at home have done to cause the updates before.
+    Events(Vec<Event>),
 }
 
 /// A change that the job waits for, because only home knows its result. The replica has not made it.
@@ -206,6 +211,9 @@ pub enum Change {
     },
     /// fsync(2).
     Sync(NodeId),
+    /// The same for a call that has returned already. If it fails, nothing that the job has done since may become
+    /// known.
+    PromisedSync(NodeId),
     /// Lowers a lock that home holds for the job.
     Unlock { node: NodeId, lock: Lock },
     /// The replica has ignored an update of this name, because a change of it was pending. Home is to send it again.
@@ -262,6 +270,16 @@ impl Attempt {
         })
     }
 
+    /// Returns the name that it gives to a file.
+    pub fn new_name(&self) -> Option<&Place> {
+        match self {
+            Attempt::Create { place, .. }
+            | Attempt::Link { place, .. }
+            | Attempt::Rename { to: place, .. } => Some(place),
+            _ => None,
+        }
+    }
+
     /// Returns the file that it is about.
     pub fn subject(&self) -> NodeId {
         match self {
@@ -296,7 +314,8 @@ impl Change {
             | Change::Rename { node, .. }
             | Change::Mode { node, .. }
             | Change::Xattr { node, .. }
-            | Change::Sync(node) => Some(*node),
+            | Change::Sync(node)
+            | Change::PromisedSync(node) => Some(*node),
             Change::Remove { file, .. }
             | Change::Truncate { file, .. }
             | Change::Write { file, .. }

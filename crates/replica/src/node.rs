@@ -46,6 +46,8 @@ pub(crate) struct Edits {
     pub(crate) locks: Vec<Lock>,
     /// Whether a lock waits until home has created the file.
     pub(crate) is_lock_file: bool,
+    /// Whether home has given it a name that may be a lock.
+    pub(crate) has_lock_name: bool,
     pub(crate) content: Content,
     /// Writes into the spool file that have begun and not ended.
     pub(crate) writes: u32,

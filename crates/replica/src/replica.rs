@@ -2,11 +2,13 @@
 
 mod attempts;
 mod attributes;
+mod lock_names;
 mod locks;
 mod losses;
 mod names;
 mod opens;
 mod room;
+mod scratch;
 mod sending;
 mod spools;
 mod unmade;
@@ -82,6 +84,8 @@ pub struct Stat {
     pub mtime: Time,
     pub ctime: Time,
     pub born: Option<Time>,
+    /// Whether it is the root of a mount whose server home has not asked yet.
+    pub is_provisional: bool,
 }
 
 /// Home's files as far as jobs have needed them, with the jobs' changes.
@@ -107,6 +111,12 @@ pub struct Replica {
     failed_changes: Vec<Change>,
     /// The last entry that asks for an update again.
     refresh: Seq,
+    /// The last entry that frees a name that is a lock, or is promised.
+    urgent: Seq,
+    /// The last entry that an fsync has not waited for.
+    promised: Seq,
+    /// The directories that home has changed while the present jobs have run, and when it has last.
+    changed_at_home: HashMap<NodeId, Time>,
     /// The log's head when the first of the present jobs started, and when they were told of their end.
     jobs_began: Seq,
     hung_up: Option<Seq>,
@@ -133,6 +143,9 @@ impl Replica {
             failed: HashSet::default(),
             failed_changes: Vec::new(),
             refresh: 0,
+            urgent: 0,
+            promised: 0,
+            changed_at_home: HashMap::default(),
             jobs_began: 0,
             hung_up: None,
             newly_used: Vec::new(),
@@ -189,9 +202,15 @@ impl Replica {
             Ownership::Own | Ownership::Lent { .. } => (true, true),
             Ownership::Foreign { is_in_group, .. } => (false, is_in_group),
         };
+        // The kernel finds a listener by the number that its file had when it was bound.
+        let may_be_bound = attr.kind == crate::attr::Kind::Socket && id >= NodeId::FIRST_OF_HOST;
         Ok(Stat {
             node: id,
-            ino: attr.ino ^ (device.unwrap_or(0) as u64) << 44,
+            ino: if may_be_bound {
+                id.0
+            } else {
+                attr.ino ^ (device.unwrap_or(0) as u64) << 44
+            },
             kind: attr.kind,
             mode: attr.shown_mode(),
             has_own_user,
@@ -203,7 +222,12 @@ impl Replica {
             mtime: attr.mtime,
             ctime: attr.ctime,
             born: attr.born,
+            is_provisional: self.is_provisional(id),
         })
+    }
+
+    fn is_provisional(&self, id: NodeId) -> bool {
+        self.volume(id).is_ok_and(|volume| volume.space.is_none())
     }
 
     /// As [`stat`](Self::stat), for a job that touches the file. The root of a mount is known only then.
@@ -369,6 +393,7 @@ impl Replica {
         self.forget_shown(id);
         self.unfinished.remove(&id);
         self.settled.remove(&id);
+        self.changed_at_home.remove(&id);
         if let Some(edits) = self.nodes.remove(&id).and_then(|node| node.edits) {
             self.effects
                 .extend(edits.content.spool.map(Effect::Unspool));

@@ -42,6 +42,8 @@ pub struct Volume {
     pub is_read_only: bool,
     /// Whether it has no disk that an fsync could wait for.
     pub is_in_memory: bool,
+    /// Whether a name can exist that its directory does not list, as a key of autofs, `.zfs`, or another spelling.
+    pub has_unlisted_names: bool,
     /// Whether the version of a file there stands for one content, so that a later container may rely on it.
     pub has_true_versions: bool,
     /// `None`: no job has touched it. Home has not asked its server anything, not even the attributes of its root.

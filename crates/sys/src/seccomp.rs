@@ -504,12 +504,17 @@ impl Listener {
 
     /// Puts a duplicate of `fd` at number `at` in the caller's table.
     pub fn install(&self, id: u64, fd: BorrowedFd<'_>, at: i32) -> io::Result<()> {
+        self.install_with(id, fd, at, 0)
+    }
+
+    /// The same with the `O_CLOEXEC` of these `flags`.
+    pub fn install_with(&self, id: u64, fd: BorrowedFd<'_>, at: i32, flags: i32) -> io::Result<()> {
         self.add(&libc::seccomp_notif_addfd {
             id,
             flags: libc::SECCOMP_ADDFD_FLAG_SETFD as u32,
             srcfd: fd.as_raw_fd() as u32,
             newfd: at as u32,
-            newfd_flags: 0,
+            newfd_flags: (flags & libc::O_CLOEXEC) as u32,
         })
     }
 

@@ -122,6 +122,9 @@ pub fn run(options: &Options) -> anyhow::Result<i32> {
     };
     inheritance.take_offsets(&outcome.exit.offsets);
     untold::say(&outcome.problems);
+    if !options.is_quiet {
+        untold::say(&outcome.remarks);
+    }
     report::end(
         options,
         &started,

@@ -1,6 +1,7 @@
 //! The deputy: the one process at home for all jobs of a container. It is mosexec's program under another name.
 
 mod contact;
+mod fifos;
 mod files;
 mod guard;
 mod history;
@@ -10,6 +11,7 @@ mod libraries;
 mod messages;
 mod network;
 mod running;
+mod servers;
 mod tools;
 
 use std::ffi::OsString;
@@ -28,6 +30,7 @@ use nix::poll::PollFlags;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use node::api::job_setup::Right;
 use protocol::Traffic;
+use protocol::contact::REPORTED_AFTER;
 use replica::Seq;
 use serde::{Deserialize, Serialize};
 use sys::limits;
@@ -125,6 +128,7 @@ struct Deputy {
     began: Instant,
     /// Their lock comes before the mirror's.
     twins: network::Twins,
+    servers: servers::Servers,
     /// Lock it before the state. Updates are queued under its lock, so they keep their order.
     mirror: Mutex<Mirror>,
     /// The programs and libraries that the host has been told to prefetch.
@@ -149,6 +153,8 @@ struct State {
     savings: u64,
     /// Since when the host is silent, and how long it is waited for, if the user is to know that.
     silence: Option<(Instant, Duration)>,
+    /// When its last message has come.
+    heard: Option<Instant>,
     /// A line for the user while a new login waits for approval.
     approval: Option<String>,
     /// Bytes of streams since their sum was last checked.
@@ -157,6 +163,9 @@ struct State {
     streams: HashMap<StreamId, Arc<Stream>>,
     /// Connections that have no stream yet.
     connecting: usize,
+    fifos: fifos::Fifos,
+    /// Whether descriptors have been passed that cannot cross, and no job has said so.
+    has_unpassed: bool,
     addresses: Addresses,
     last_job: JobId,
     /// The device of that job's `/dev/shm`.
@@ -195,6 +204,11 @@ impl State {
 
     fn is_idle(&self) -> bool {
         self.jobs.is_empty() && !self.has_processes() && self.applied >= self.idle.1
+    }
+
+    /// Whether the link is out, or the host has left a ping of this `time` unanswered for too long.
+    fn is_silent_since(&self, time: Instant) -> bool {
+        self.silence.is_some() || self.heard < Some(time) && time.elapsed() >= REPORTED_AFTER
     }
 
     fn takes_jobs(&self) -> bool {
@@ -253,6 +267,7 @@ pub fn serve() -> anyhow::Result<()> {
         temporary,
         began: Instant::now(),
         twins: network::Twins::new()?,
+        servers: servers::Servers::default(),
         mirror: Mutex::new(mirror),
         announced: Mutex::default(),
         host: Outbox::start(sender)?,
@@ -291,7 +306,8 @@ pub fn serve() -> anyhow::Result<()> {
         // The guard has been killed.
         let _ = writeln!(guard, "{}", node::api::job::shown(line));
     }
-    runtime.reap();
+    let is_lost = !lock(&deputy.state).has_ended;
+    runtime.reap(is_lost);
     Ok(())
 }
 
@@ -441,12 +457,18 @@ impl Deputy {
 
     /// Ends the container, and waits until the last changes are made and the last jobs are told.
     fn end(&self) {
-        self.host.send(&ToHost::End);
+        let told = Instant::now();
+        [ToHost::Ping, ToHost::End]
+            .iter()
+            .for_each(|message| self.host.send(message));
+        drop(self.wait_within(REPORTED_AFTER, |state| state.silence.is_some()));
         let mut applied = None;
         let mut has_progress = |state: &State| {
-            state.lost.is_none() && applied.replace(state.applied) != Some(state.applied)
+            state.lost.is_none()
+                && !state.is_silent_since(told)
+                && applied.replace(state.applied) != Some(state.applied)
         };
-        while has_progress(&self.wait_within(END_WITHIN, |_| false)) {}
+        while has_progress(&self.wait_within(END_WITHIN, |state| state.is_silent_since(told))) {}
         self.lose("it does not end its container".to_owned());
         drop(threads::wait(&self.changed, &self.state, |state| {
             state.clients == 0

@@ -6,6 +6,7 @@ mod chunks;
 mod command;
 mod container;
 mod fetch;
+mod fifos;
 mod files;
 mod fuse;
 mod init;
@@ -21,6 +22,7 @@ mod network;
 mod opens;
 mod output_locks;
 mod owners;
+mod pids;
 mod prefetch;
 mod processes;
 mod pty;
@@ -30,8 +32,10 @@ mod saver;
 mod shared_memory;
 mod siblings;
 mod spool;
+mod stale;
 mod terminals;
 mod upload;
+mod watchers;
 
 use std::sync::{Arc, mpsc};
 
@@ -50,6 +54,7 @@ use crate::saved::Shelf;
 use crate::wire::{self, ToHome, ToHost};
 use crate::{clock, threads};
 use container::Container;
+use fifos::Fifos;
 use files::Files;
 use jobs::{Jobs, Order};
 use keeper::Keeper;
@@ -83,6 +88,7 @@ impl Services {
     fn conclude(&self) -> replica::Seq {
         self.locks.release_unused();
         self.network.catch_up();
+        self.files.fifos.get().inspect(|fifos| fifos.catch_up());
         let connections = self.network.connections.all();
         connections.iter().for_each(|stream| stream.flush());
         self.opens.report();
@@ -169,16 +175,24 @@ pub fn run(
         questions,
         files: Arc::clone(&files),
     });
+    let fifos = Fifos::start(
+        &files,
+        &services.processes,
+        &services.questions,
+        &services.network,
+    )?;
+    files.fifos.get_or_init(|| fifos);
     let (own, namespace) = (Arc::clone(&services), container.namespace.clone());
-    calls::serve(entered.calls, &files, move |call| {
-        if lock_calls::is_about_lock(call) {
+    calls::serve(entered.calls, &files, move |call| match call.number() {
+        _ if lock_calls::is_about_lock(call) => {
             let otherwise = |file: &_, wanted: &_| output_locks::serve(call, file, wanted, &own);
-            return own.locks.serve(call, otherwise);
-        } else if call.number() == libc::SYS_mmap {
-            return own.files.mappings.serve(call);
+            own.locks.serve(call, otherwise)
         }
-        (acl::serve(call, &own.files).or_else(|| owners::serve(call, ids, &namespace)))
-            .unwrap_or_else(|| own.network.serve(call))
+        libc::SYS_kill => pids::serve(call, &own),
+        libc::SYS_mmap => own.files.mappings.serve(call),
+        libc::SYS_inotify_add_watch => watchers::serve(call, &own.files),
+        _ => (acl::serve(call, &own.files).or_else(|| owners::serve(call, ids, &namespace)))
+            .unwrap_or_else(|| own.network.serve(call)),
     })?;
     upload::start(&services, log)?;
     saver.tell(None);
@@ -246,6 +260,12 @@ fn listen(
                     files.update(Update::Withdrawn);
                 }
                 ToHost::Update(Update::Mounts(mounts)) => order(Order::Mount(mounts)),
+                ToHost::Update(Update::Events(mut events)) => {
+                    files.watchers.select(&mut events);
+                    if !events.is_empty() {
+                        order(Order::Echo(events));
+                    }
+                }
                 ToHost::Update(update) => files.update(update),
                 ToHost::Answered(request) => files.resume(|other| *other == request, Ok(())),
                 ToHost::Acknowledged(seq) => files.acknowledge(seq),
@@ -256,12 +276,13 @@ fn listen(
                 ToHost::Answer(ticket, answer) => order(Order::Answer(ticket, answer)),
                 ToHost::Network(news) => order(Order::Network(news)),
                 ToHost::List => order(Order::List),
+                ToHost::Ping => files.home.send(&ToHome::Pong),
                 ToHost::End => order(Order::End),
                 ToHost::Welcome(_) | ToHost::Pong => {}
             }
         }
         files.note_heard();
-        if files.has_stale() {
+        if !files.stale.is_empty() {
             order(Order::Invalidate);
         }
         match wire::receive(&mut receiver) {

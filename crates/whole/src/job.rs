@@ -53,6 +53,8 @@ pub struct Spec {
     pub terminal: Option<Terminal>,
     /// The numbers of the user's pseudoterminals at home.
     pub terminals: Vec<u32>,
+    /// Home's rules of binfmt_misc, if a mount shows them.
+    pub interpreters: Option<crate::interpreters::Rules>,
     /// The option `-j`, and its number.
     pub jobs: Option<Option<u32>>,
 }

@@ -19,11 +19,13 @@ pub mod fuzzing;
 #[cfg(test)]
 mod histories;
 pub mod host;
+mod interpreters;
 mod job;
 mod journal;
 mod local;
 mod mirror;
 mod outbox;
+mod pty;
 mod record;
 mod requests;
 mod saved;

@@ -8,11 +8,13 @@ mod attempts;
 mod conflicts;
 mod content;
 mod create;
+mod events;
 mod failures;
 mod listing;
 mod locks;
 mod mounts;
 mod sockets;
+mod ssh;
 mod status;
 mod unfinished;
 mod versions;
@@ -26,6 +28,7 @@ use confine::grants::Index;
 use confine::hints::Denials;
 use foldhash::{HashMap, HashSet};
 use node::privacy::Privacy;
+use replica::event::Action;
 use replica::{Found, Kind, Name, NodeId, Place, Rules, Update};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::io::{Errno, Result};
@@ -118,6 +121,9 @@ pub(crate) struct Mirror {
     /// Names that have been recorded as missing.
     missing: usize,
     locks: locks::Locks,
+    findings: events::Findings,
+    /// The files of ssh's configuration, by their device and inode numbers.
+    of_ssh: HashSet<(u64, u64)>,
     updates: Vec<Update>,
 }
 
@@ -160,6 +166,8 @@ impl Mirror {
             failures: failures::Failures::default(),
             missing: 0,
             locks: locks::Locks::default(),
+            findings: events::Findings::default(),
+            of_ssh: ssh::included(ssh::DIRECTORY.as_ref()),
             updates: Vec::new(),
         };
         let id = mirror.add(None, &status);
@@ -169,6 +177,7 @@ impl Mirror {
 
     /// Ends a round of calls: closes the directories, and returns the updates for the replica.
     pub(crate) fn finish(&mut self) -> Vec<Update> {
+        let events = self.narrate();
         let mut gone = Vec::new();
         let mut orphans = Vec::from_iter(self.orphans.drain());
         while let Some(id) = orphans.pop() {
@@ -195,6 +204,7 @@ impl Mirror {
         }
         self.updates
             .extend(gone.chunks(4096).map(|ids| Update::Gone(ids.to_vec())));
+        self.updates.extend(events);
         self.open_directories.clear();
         std::mem::take(&mut self.updates)
     }
@@ -517,6 +527,10 @@ impl Mirror {
             let known = same.or_else(|| self.by_identity.get(&status.identity).copied());
             known.unwrap_or_else(|| self.add(None, status))
         });
+        let is_news = self.entry(place).is_some_and(|former| former != id);
+        if is_news {
+            self.find_name(place, [former, id]);
+        }
         // Of several names this one is known to lead to the file.
         let is_other_name = |id| self.place(id).is_ok_and(|last| last != *place);
         if self.entry(place) != Some(id) || id.is_some_and(is_other_name) {
@@ -524,6 +538,9 @@ impl Mirror {
         }
         if let Some((id, status)) = id.zip(status) {
             self.compare(id, status);
+            if is_news {
+                self.note_fresh(id);
+            }
         }
         id
     }
@@ -538,7 +555,7 @@ impl Mirror {
             return;
         };
         let former = std::mem::replace(&mut known.stamp, status.stamp);
-        known.mode = status.mode;
+        let has_new_mode = std::mem::replace(&mut known.mode, status.mode) != status.mode;
         self.watches
             .audited
             .extend(status.has_aliases().then_some(id));
@@ -550,12 +567,23 @@ impl Mirror {
             // Only the mode may have changed, which no version has.
             known.token = mounts::random();
         }
-        if (former.size, former.mtime) != (status.stamp.size, status.stamp.mtime) {
+        let is_written = (former.size, former.mtime) != (status.stamp.size, status.stamp.mtime);
+        if is_written {
             known.written = known.epoch;
             self.unfinished.end(id);
         }
         match self.describe(id, status) {
-            Ok(found) => self.updates.push(Update::Changed(found)),
+            Ok(found) => {
+                self.updates.push(Update::Changed(found));
+                match status.identity.kind {
+                    Kind::Directory if !has_new_mode => {}
+                    Kind::File if is_written => {
+                        self.find_stamp(id, Action::Written);
+                        self.note_fresh(id);
+                    }
+                    _ => self.find_stamp(id, Action::Touched),
+                }
+            }
             // It is not at its last name any more. Wherever it is found next, the change is news.
             Err(_) => _ = self.known_mut(id).map(|known| known.stamp = former),
         }

@@ -75,6 +75,8 @@ pub(crate) struct Outcome {
     pub(crate) problems: Vec<String>,
     /// What `--confine` has denied.
     pub(crate) hints: Vec<String>,
+    /// The processes at home that have done the job's work.
+    pub(crate) remarks: Vec<String>,
     /// See [`Ending`](crate::wire::Ending).
     pub(crate) waited: Duration,
     pub(crate) misses: u64,

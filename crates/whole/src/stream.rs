@@ -3,16 +3,19 @@
 //! A job that does not read its input must leave it to the next program, as in `ls | while read name; do JOB; done`. So home
 //! only peeks at the beginning of an input, and takes from it what the job has read.
 
-mod peek;
+mod medium;
+mod passed;
+pub(crate) mod peek;
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{self, ErrorKind, Read, Write};
-use std::os::fd::AsFd;
+use std::io::{self, ErrorKind};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Condvar, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use nix::fcntl::{FcntlArg, fcntl};
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::PollFlags;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use node::probes::DOUBT_AFTER;
@@ -21,7 +24,9 @@ use sys::thread::lock;
 
 use crate::job::Channel;
 use crate::threads;
-use crate::wire::{Closing, Flow};
+use crate::wire::{Closing, Flow, StreamId};
+use medium::{Medium, Piece};
+use passed::Descriptors;
 
 const PIECE_BYTES: usize = 64 << 10;
 /// The same for a socket that keeps the bounds of its messages. Larger ones need a larger buffer than users get.
@@ -43,7 +48,9 @@ fn cost(bytes: &[u8], is_peeked: bool) -> usize {
 /// What a stream needs of its side.
 pub(crate) trait Side: Send + Sync + 'static {
     /// Sends a step to the other end.
-    fn send(&self, flow: Flow);
+    fn send(&self, id: StreamId, flow: Flow);
+    /// Called when descriptors have been passed that cannot cross.
+    fn note_unpassed(&self);
     /// Called before bytes are sent. Has the changes of files precede them, and returns the entry of the log that they follow.
     fn mark(&self) -> Seq;
     /// Waits until bytes with this mark may be passed on. `false`: they never may.
@@ -53,16 +60,21 @@ pub(crate) trait Side: Send + Sync + 'static {
 /// Which end of a stream this is.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum End {
-    /// Its files are shared with other processes, and may block.
-    Home,
-    /// Its files are its own, and do not block.
-    Host,
+    /// It has the file itself, which other processes share, and which may block. That is home, unless a job has passed
+    /// it.
+    Original,
+    /// Its file is its own, and does not block.
+    StandIn,
 }
 
 pub(crate) struct Stream {
-    side: Box<dyn Side>,
+    id: StreamId,
+    side: Arc<dyn Side>,
     end: End,
+    medium: Medium,
+    passed: Mutex<Descriptors>,
     channel: Channel,
+    pub(crate) began: Instant,
     /// Most bytes of one read.
     piece_bytes: usize,
     state: Mutex<State>,
@@ -83,6 +95,8 @@ struct State {
     /// Whether a console has waited for credit in vain, as in an outage.
     is_stalled: bool,
     is_reading: bool,
+    /// Whether a passed terminal is taken for one that its receiver only writes. Its input is left to others.
+    is_muted: bool,
     is_peeking: bool,
     must_stop_reading: bool,
     queue: VecDeque<Flow>,
@@ -103,13 +117,31 @@ fn window(channel: Channel) -> usize {
     }
 }
 
-/// Tells the other end that this end of a connection could not be made.
-pub(crate) fn refuse(side: &impl Side) {
-    side.send(Flow::Closed);
-    side.send(Flow::End {
-        after: 0,
-        how: Closing::Reset,
-    });
+/// Returns the file of a new stand-in, and the one that a process gets.
+pub(crate) fn ends(channel: Channel) -> io::Result<(File, OwnedFd)> {
+    let (ours, theirs): (OwnedFd, OwnedFd) = match channel {
+        Channel::Console | Channel::Duplex | Channel::Connection => {
+            UnixStream::pair().map(|(ours, theirs)| (ours.into(), theirs.into()))?
+        }
+        Channel::Input => io::pipe().map(|(reader, writer)| (writer.into(), reader.into()))?,
+        Channel::Output | Channel::Log => {
+            io::pipe().map(|(reader, writer)| (reader.into(), writer.into()))?
+        }
+    };
+    fcntl(&ours, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+    Ok((ours.into(), theirs))
+}
+
+/// Tells the other end that this end could not be made.
+pub(crate) fn refuse(side: &dyn Side, id: StreamId) {
+    side.send(id, Flow::Closed);
+    side.send(
+        id,
+        Flow::End {
+            after: 0,
+            how: Closing::Reset,
+        },
+    );
 }
 
 /// Waits until the processes' last bytes have crossed these connections, at most for the time `limit`.
@@ -122,8 +154,8 @@ pub(crate) fn await_last_bytes(connections: &[Arc<Stream>], limit: Duration) {
             &stream.state,
             left,
             |state| match stream.end {
-                End::Host => !state.is_reading,
-                End::Home => !state.is_writing,
+                End::StandIn => !state.is_reading,
+                End::Original => !state.is_writing,
             },
         ));
     }
@@ -132,28 +164,34 @@ pub(crate) fn await_last_bytes(connections: &[Arc<Stream>], limit: Duration) {
 impl Stream {
     /// Starts to relay `file`, which is closed when both directions have ended.
     pub(crate) fn start(
+        id: StreamId,
         file: File,
-        channel: Channel,
-        end: End,
-        side: impl Side,
+        (channel, end): (Channel, End),
+        side: Arc<dyn Side>,
     ) -> io::Result<Arc<Stream>> {
         let (is_reading, is_writing) = match channel {
             Channel::Console | Channel::Duplex | Channel::Connection => (true, true),
-            Channel::Input => (end == End::Home, end == End::Host),
-            Channel::Output | Channel::Log => (end == End::Host, end == End::Home),
+            Channel::Input => (end == End::Original, end == End::StandIn),
+            Channel::Output | Channel::Log => (end == End::StandIn, end == End::Original),
         };
         let has_packets = socket2::SockRef::from(&file)
             .r#type()
-            .is_ok_and(|kind| kind == socket2::Type::SEQPACKET);
+            .is_ok_and(|kind| kind != socket2::Type::STREAM);
         if channel == Channel::Connection {
             // Until its last byte is written a close resets it, even that of a killed process: the peer must not take a part for the whole.
             socket2::SockRef::from(&file).set_linger(Some(Duration::ZERO))?;
         }
+        let medium = Medium::of(&file, id, end);
+        let is_muted = matches!(medium, Medium::Terminal(_)) && !passed::is_first(id);
         let file = Arc::new(file);
         let stream = Arc::new(Stream {
-            side: Box::new(side),
+            id,
+            side,
+            medium,
+            passed: Mutex::default(),
             end,
             channel,
+            began: Instant::now(),
             piece_bytes: if has_packets {
                 PACKET_BYTES
             } else {
@@ -162,6 +200,7 @@ impl Stream {
             state: Mutex::new(State {
                 is_reading,
                 is_writing,
+                is_muted,
                 ..State::default()
             }),
             changed: Condvar::new(),
@@ -186,10 +225,31 @@ impl Stream {
         self.changed.notify_all();
     }
 
-    /// Takes in a step of the other end. `false`: that end ignores its window.
-    pub(crate) fn receive(&self, flow: Flow) -> bool {
+    fn send(&self, flow: Flow) {
+        self.side.send(self.id, flow);
+    }
+
+    /// Takes in a step of the other end of this stream, or of a descriptor that has been passed over it. `false`: that
+    /// end ignores its window.
+    pub(crate) fn receive(&self, id: StreamId, flow: Flow) -> bool {
+        if id != self.id {
+            return self
+                .descriptor(id)
+                .is_none_or(|stream| stream.receive(id, flow));
+        } else if let Flow::Pass(passed) = &flow
+            && !self.make_stand_ins(passed)
+        {
+            return false;
+        }
         let mut state = lock(&self.state);
         match flow {
+            // At once, so that it precedes the connection's next bytes.
+            Flow::Size(size) => {
+                _ = self
+                    .file
+                    .upgrade()
+                    .map(|file| self.medium.resize(&file, size))
+            }
             Flow::Credit(bytes) => {
                 state.in_flight = state.in_flight.saturating_sub(bytes as usize);
                 state.is_stalled = false;
@@ -197,16 +257,21 @@ impl Stream {
             Flow::Closed => self.halt_reading(&mut state),
             _ if !state.is_writing => {}
             Flow::Data { ref bytes, .. } if bytes.is_empty() => return false,
+            Flow::Data {
+                is_peeked: true, ..
+            } if self.end == End::StandIn && !state.queue.is_empty() => return false,
+            Flow::Pass(_) if matches!(state.queue.back(), Some(Flow::Pass(_))) => return false,
             Flow::End { .. } if matches!(state.queue.back(), Some(Flow::End { .. })) => {
                 return false;
             }
             flow => {
-                if let Flow::Data {
-                    bytes, is_peeked, ..
-                } = &flow
-                {
-                    state.queued_bytes += cost(bytes, *is_peeked && self.end == End::Host);
-                }
+                state.queued_bytes += match &flow {
+                    Flow::Data {
+                        bytes, is_peeked, ..
+                    } => cost(bytes, *is_peeked && self.end == End::StandIn),
+                    Flow::Modes(_) => STEP_BYTES,
+                    _ => 0,
+                };
                 state.received += 1;
                 state.queue.push_back(flow);
             }
@@ -223,7 +288,12 @@ impl Stream {
 
     /// Returns the bytes that have come, and wait to be written.
     pub(crate) fn queued_bytes(&self) -> usize {
-        lock(&self.state).queued_bytes
+        let of_passed: usize = self
+            .descriptors()
+            .iter()
+            .map(|stream| stream.queued_bytes())
+            .sum();
+        of_passed + lock(&self.state).queued_bytes
     }
 
     /// At home: sets the flock(2) of the regular file that a job writes, without waiting.
@@ -256,27 +326,47 @@ impl Stream {
 
     /// On the host, when no process is left: a connection takes no more bytes, even if its peer never closes it.
     pub(crate) fn hang_up(&self) {
+        self.descriptors()
+            .iter()
+            .for_each(|stream| stream.hang_up());
         self.halt_writing();
-        self.side.send(Flow::Closed);
+        self.send(Flow::Closed);
     }
 
-    /// Whether both directions have ended.
+    /// Whether both directions have ended, also for all passed descriptors.
     pub(crate) fn has_ended(&self) -> bool {
         let state = lock(&self.state);
-        !state.is_reading && !state.is_writing
+        let has_ended = !state.is_reading && !state.is_writing;
+        drop(state);
+        has_ended && self.descriptors().is_empty()
     }
 
-    /// At the end of the job, on the host: sends what the job has written, and credits what it has read.
+    /// Waits until no more is read. Returns whether the other end has stopped that before the file has ended.
+    pub(crate) fn await_cut_off(&self) -> bool {
+        threads::wait(&self.changed, &self.state, |state| !state.is_reading).must_stop_reading
+    }
+
+    /// Sends all that a process has written to this stand-in.
     pub(crate) fn flush(&self) {
         if let Some(file) = lock(&self.source).as_deref() {
+            // A poll waits until the output of a terminal has passed the kernel's buffer.
+            threads::poll(
+                [Some((file.as_fd(), PollFlags::POLLIN))],
+                Some(Duration::ZERO),
+            );
             let mut left = sys::room::unread(file).unwrap_or(0);
             while left > 0
                 && lock(&self.state).in_flight < self.flushed_window()
-                && let Ok(bytes @ 1..) = self.pass_on(file)
+                && let Ok(Some(bytes)) = self.pass_on(file)
             {
                 left = left.saturating_sub(bytes);
             }
         }
+    }
+
+    /// At the end of the job, on the host: sends what the job has written, and credits what it has read.
+    pub(crate) fn conclude(&self) {
+        self.flush();
         if self.channel == Channel::Input {
             self.halt_writing();
             drop(threads::wait(&self.changed, &self.state, |state| {
@@ -307,17 +397,26 @@ impl Stream {
 
     /// The other end is lost: what has come is written, and then the file is closed.
     pub(crate) fn abandon(&self) {
-        self.receive(Flow::Closed);
-        self.receive(Flow::End {
-            after: 0,
-            how: Closing::Reset,
-        });
+        self.descriptors()
+            .iter()
+            .for_each(|stream| stream.abandon());
+        self.receive(self.id, Flow::Closed);
+        self.receive(
+            self.id,
+            Flow::End {
+                after: 0,
+                how: Closing::Reset,
+            },
+        );
     }
 
     /// Waits for the window and for `file`. `None`: reading is to stop.
     fn await_readable(&self, file: &File) -> Option<()> {
-        let has_room =
-            |bytes| move |state: &State| state.in_flight < bytes || state.must_stop_reading;
+        let has_room = |bytes| {
+            move |state: &State| {
+                state.in_flight < bytes && !state.is_muted || state.must_stop_reading
+            }
+        };
         if self.channel == Channel::Console && !lock(&self.state).is_stalled {
             let has_room = has_room(CONSOLE_BYTES);
             let mut state = threads::wait_within(&self.changed, &self.state, DOUBT_AFTER, has_room);
@@ -337,22 +436,39 @@ impl Stream {
     fn send_data(&self, bytes: Vec<u8>, is_peeked: bool) {
         lock(&self.state).in_flight += cost(&bytes, is_peeked);
         let after = self.side.mark();
-        self.side.send(Flow::Data {
+        self.send(Flow::Data {
             after,
             bytes: bytes.into(),
             is_peeked,
         });
     }
 
-    /// Reads once, and sends the bytes.
-    fn pass_on(&self, mut file: &File) -> io::Result<usize> {
-        let mut bytes = vec![0; self.piece_bytes];
-        let count = file.read(&mut bytes)?;
-        bytes.truncate(count);
-        if count > 0 {
-            self.send_data(bytes, false);
+    /// Reads once, and sends that. Returns the bytes. `None`: the file has ended.
+    fn pass_on(&self, file: &File) -> io::Result<Option<usize>> {
+        let piece = self.medium.read(file, self.piece_bytes)?;
+        self.let_descriptors_precede();
+        match piece {
+            Piece::Bytes(bytes) | Piece::WithFiles(bytes, ..) if bytes.is_empty() => Ok(None),
+            Piece::Bytes(bytes) => {
+                let count = bytes.len();
+                self.send_data(bytes, false);
+                Ok(Some(count))
+            }
+            Piece::WithFiles(mut bytes, start, files) => {
+                let (count, message) = (bytes.len(), bytes.split_off(start));
+                if start > 0 {
+                    self.send_data(bytes, false);
+                }
+                self.lend(files);
+                self.send_data(message, false);
+                Ok(Some(count))
+            }
+            Piece::Modes(modes) => {
+                lock(&self.state).in_flight += STEP_BYTES;
+                self.send(Flow::Modes(modes));
+                Ok(Some(0))
+            }
         }
-        Ok(count)
     }
 
     fn read_all(&self, file: Arc<File>) {
@@ -363,11 +479,11 @@ impl Stream {
         while !has_failed && self.await_readable(&file).is_some() {
             let _turn = lock(&self.source);
             match self.pass_on(&file) {
-                Ok(1..) => {}
+                Ok(Some(_)) => {}
                 Err(error)
                     if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
                 Err(_) => has_failed = true,
-                Ok(0) => break,
+                Ok(None) => break,
             }
         }
         let [events] = threads::poll(
@@ -377,17 +493,18 @@ impl Stream {
         let is_connection = self.channel == Channel::Connection;
         let how = match () {
             () if is_connection && has_failed => Closing::Reset,
-            () if !is_connection && self.end == End::Home => Closing::Shutdown,
+            () if !is_connection && self.end == End::Original => Closing::Shutdown,
             () if events.contains(PollFlags::POLLHUP) || lock(&self.state).must_stop_reading => {
                 Closing::Close
             }
             () => Closing::Shutdown,
         };
-        self.side.send(Flow::End {
+        drop((lock(&self.source).take(), file));
+        self.let_descriptors_precede();
+        self.send(Flow::End {
             after: self.side.mark(),
             how,
         });
-        drop((lock(&self.source).take(), file));
         self.change(|state| state.is_reading = false);
     }
 
@@ -411,20 +528,30 @@ impl Stream {
     }
 
     fn write_all(&self, file: Arc<File>) {
-        let mut was_peeked = false;
+        let (mut was_peeked, mut attached) = (false, Vec::new());
         let failure = loop {
             let mut state = threads::wait(&self.changed, &self.state, |state| {
                 !state.queue.is_empty() || state.must_stop_writing
             });
             let flow = state.queue.pop_front().filter(|_| !state.must_stop_writing);
             drop(state);
+            self.await_descriptors();
             match flow {
+                Some(Flow::Pass(_)) => {
+                    attached = self.take_attached();
+                    self.change(|state| state.written += 1);
+                }
+                Some(Flow::Modes(modes)) => {
+                    self.medium.set_modes(&file, modes);
+                    lock(&self.state).is_muted = false;
+                    self.credit(STEP_BYTES, 0);
+                }
                 Some(Flow::Data {
                     after,
                     bytes,
                     is_peeked,
                 }) if self.side.await_mark(after) => {
-                    let is_peeked = is_peeked && self.end == End::Host;
+                    let is_peeked = is_peeked && self.end == End::StandIn;
                     if std::mem::replace(&mut was_peeked, is_peeked) != is_peeked {
                         // A pipe of one page is writable when it is empty. After a failure the credit comes early.
                         let _ = fcntl(
@@ -436,8 +563,10 @@ impl Stream {
                             } as i32),
                         );
                     }
-                    if let Err(error) = self.write(&file, &bytes, is_peeked) {
-                        self.side.send(Flow::Closed);
+                    if let Err(error) =
+                        self.write(&file, (&bytes, std::mem::take(&mut attached)), is_peeked)
+                    {
+                        self.send(Flow::Closed);
                         break Some(error).filter(|error| {
                             !matches!(
                                 error.kind(),
@@ -453,8 +582,7 @@ impl Stream {
                         let _ = socket.set_linger(None);
                     }
                     match how {
-                        // ENOTSOCK: closing a pipe says the same.
-                        Closing::Shutdown => _ = socket.shutdown(std::net::Shutdown::Write),
+                        Closing::Shutdown => self.medium.end_input(&file),
                         Closing::Close | Closing::Reset => {
                             self.change(|state| self.halt_reading(state))
                         }
@@ -464,15 +592,30 @@ impl Stream {
                 _ => break None,
             }
         };
-        drop(file);
+        drop((file, attached));
         self.change(|state| {
             (state.is_writing, state.failure, state.queued_bytes) = (false, failure, 0);
             state.queue.clear();
         });
+        lock(&self.passed).drop_attached();
+    }
+
+    /// Credits a step with this `cost`, but for its `unread` bytes.
+    fn credit(&self, cost: usize, unread: usize) {
+        self.change(|state| {
+            state.queued_bytes -= cost;
+            state.written += 1;
+        });
+        self.send(Flow::Credit((cost - unread) as u32));
     }
 
     /// Writes a piece, and credits it.
-    fn write(&self, mut file: &File, bytes: &[u8], is_peeked: bool) -> io::Result<()> {
+    fn write(
+        &self,
+        file: &File,
+        (bytes, mut attached): (&[u8], Vec<OwnedFd>),
+        is_peeked: bool,
+    ) -> io::Result<()> {
         let await_room = |file: &File| {
             let [_, stop] = threads::poll(
                 [
@@ -485,7 +628,7 @@ impl Stream {
         };
         let mut rest = bytes;
         while !rest.is_empty() {
-            match file.write(rest) {
+            match medium::write(file, rest, &mut attached) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
                 Ok(count) => rest = &rest[count..],
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -499,12 +642,7 @@ impl Stream {
             await_room(file);
             unread = sys::room::unread(file)?.min(bytes.len());
         }
-        self.change(|state| {
-            state.queued_bytes -= cost(bytes, is_peeked);
-            state.written += 1;
-        });
-        self.side
-            .send(Flow::Credit((cost(bytes, is_peeked) - unread) as u32));
+        self.credit(cost(bytes, is_peeked), unread);
         if unread > 0 {
             Err(ErrorKind::BrokenPipe.into())
         } else {

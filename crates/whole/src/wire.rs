@@ -14,6 +14,7 @@ use replica::{Change, Found, Lock, NodeId, Request, Seq, Time, Update};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use sys::terminal::{Modes, Size};
 
 pub use crate::job::{Exit, Spec};
 pub use crate::record::Record;
@@ -21,7 +22,7 @@ pub use crate::saved::Summary;
 pub use crate::sockets::{Binding, Endpoint, Kind, News, Notice, Twin};
 
 /// Changes with any of these messages.
-pub const VERSION: u16 = 4;
+pub const VERSION: u16 = 5;
 /// The numbers in the first frame of each lane.
 pub const CONTROL_LANE: u64 = 1;
 pub const LOG_LANE: u64 = 2;
@@ -42,6 +43,50 @@ pub enum StreamId {
     Outgoing(Ticket),
     /// A connection that home has accepted.
     Incoming(u64),
+    /// A descriptor that has been passed over a connection.
+    Passed {
+        connection: u64,
+        is_incoming: bool,
+        number: u32,
+    },
+}
+
+impl StreamId {
+    /// Returns the id of a descriptor that is passed over this stream. `None`: it is no connection.
+    pub(crate) fn passed(self, number: u32) -> Option<StreamId> {
+        let (StreamId::Outgoing(connection) | StreamId::Incoming(connection)) = self else {
+            return None;
+        };
+        Some(StreamId::Passed {
+            connection,
+            is_incoming: matches!(self, StreamId::Incoming(_)),
+            number,
+        })
+    }
+
+    /// Returns the stream that takes in the steps of this stream.
+    pub(crate) fn carrier(self) -> StreamId {
+        match self {
+            StreamId::Passed {
+                connection,
+                is_incoming: true,
+                ..
+            } => StreamId::Incoming(connection),
+            StreamId::Passed { connection, .. } => StreamId::Outgoing(connection),
+            own => own,
+        }
+    }
+}
+
+/// What the receiver of a passed descriptor gets.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub enum Passed {
+    /// A pipe that it reads.
+    Input,
+    /// A pipe that it writes.
+    Output,
+    Socket,
+    Terminal(Modes, Size),
 }
 
 /// What has become of a file that gives no more bytes.
@@ -63,6 +108,15 @@ pub enum Question {
     /// Does flock(2) on the regular file of an output, without waiting. `EINPROGRESS`: home has not
     /// written all its bytes yet.
     LockOutput(StreamId, replica::Level),
+    /// kill(2) with the signal 0.
+    Lives(i32),
+    /// Opens a named pipe when home has applied the log up to `after`. The answer comes when a process at home has the
+    /// other end, and the stream follows it.
+    OpenFifo {
+        node: NodeId,
+        reads: bool,
+        after: Seq,
+    },
     Bind(Twin, Binding),
     Listen(Twin),
     /// The connection is made with the socket of the `twin`, if there is one. Its stream follows the answer.
@@ -92,6 +146,12 @@ pub enum Flow {
     Credit(u32),
     /// Nobody reads any more.
     Closed,
+    /// The next bytes come with these descriptors, whose streams have these numbers.
+    Pass(Vec<(u32, Passed)>),
+    /// The receiver of a passed terminal has set its modes.
+    Modes(Modes),
+    /// A passed terminal has another size.
+    Size(Size),
 }
 
 /// A part of one of home's files.
@@ -143,6 +203,8 @@ pub enum ToHost {
     List,
     /// Answers [`ToHome::Ping`].
     Pong,
+    /// Asks for a sign of life.
+    Ping,
     /// Ends all processes, and the container when their changes are at home.
     End,
 }
@@ -197,7 +259,13 @@ pub enum ToHome {
     Problems(Vec<String>),
     /// `--confine` has kept a job from changing this file.
     Denied(NodeId),
+    /// No job has the end of a named pipe any more that [`Question::OpenFifo`] was for. If that is open, it fails.
+    LeaveFifo(NodeId),
+    /// A job has passed descriptors that cannot cross.
+    Unpassed,
     Ping,
+    /// Answers [`ToHost::Ping`].
+    Pong,
 }
 
 /// The end of a job on the host.

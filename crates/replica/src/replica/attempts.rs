@@ -3,6 +3,8 @@
 //!
 //! The kernel locks the directories or the file of a call, so no other call changes those meanwhile.
 
+use std::collections::hash_map::Entry::Occupied;
+
 use foldhash::HashMap;
 
 use super::{Answer, Refusal, Replica};
@@ -22,7 +24,8 @@ pub(super) enum Caller {
 pub(super) struct Attempts {
     /// Each with the time of its call.
     open: HashMap<Seq, (Attempt, Time)>,
-    results: HashMap<Caller, Answer<()>>,
+    /// Each with the entry that brings the replica up to date, once the call has been repeated.
+    results: HashMap<Caller, (Answer<()>, Option<Seq>)>,
 }
 
 /// Whether home still has to hear of a change of names.
@@ -50,13 +53,16 @@ impl Replica {
 
     /// Returns whether a call is repeated because home has made its change. It fails as that change has.
     pub(super) fn has_asked(&mut self, caller: impl FnOnce() -> Caller) -> Answer<bool> {
-        match self.attempts.results.is_empty() {
-            true => Ok(false),
-            false => self
-                .attempts
-                .results
-                .remove(&caller())
-                .map_or(Ok(false), |result| result.map(|()| true)),
+        if self.attempts.results.is_empty() {
+            return Ok(false);
+        }
+        let Occupied(mut found) = self.attempts.results.entry(caller()) else {
+            return Ok(false);
+        };
+        // Whoever takes a lock has to see what its last holder has done.
+        match *found.get_mut().1.get_or_insert(self.refresh) {
+            refresh if refresh > self.log.applied => Err(Refusal::Await(refresh)),
+            _ => found.remove().0.map(|()| true),
         }
     }
 
@@ -70,15 +76,18 @@ impl Replica {
             Verdict::Refused(errno) => Err(Refusal::Errno(errno)),
         };
         let id = attempt.subject();
-        let caller = match attempt {
+        if matches!(attempt, Attempt::Open(_)) && result.is_ok() {
             // Its call goes on, and may have to ask for more.
-            Attempt::Open(_) if result.is_ok() => return,
-            Attempt::Create { place, .. }
-            | Attempt::Link { place, .. }
-            | Attempt::Rename { to: place, .. } => Caller::Name(place),
-            _ => Caller::File(id),
-        };
-        self.attempts.results.insert(caller, result);
+            return;
+        }
+        let name = attempt.new_name();
+        if name.is_some_and(|place| result.is_ok() && self.may_be_lock(place, now))
+            && let Ok(node) = self.node_mut(id)
+        {
+            node.edit().has_lock_name = true;
+        }
+        let caller = name.cloned().map_or(Caller::File(id), Caller::Name);
+        self.attempts.results.insert(caller, (result, None));
         self.collect(id);
     }
 

@@ -44,8 +44,9 @@ impl Replica {
         }
         self.check_free(place)?;
         let node = self.add_node(place.dir, (kind, mode), target, now)?;
-        if !matches!(kind, Kind::File | Kind::Directory)
-            && self.volume(place.dir)?.rules == Rules::Unknown
+        let is_special = !matches!(kind, Kind::File | Kind::Directory);
+        if is_special && self.volume(place.dir)?.rules == Rules::Unknown
+            || self.may_be_lock(place, now)
         {
             let (place, mode, target) =
                 (place.clone(), self.attr(node)?.mode, target.to_vec().into());
@@ -89,7 +90,8 @@ impl Replica {
                 || node.attr.nlink >= LINKS_MAX
                 // fs.protected_hardlinks may be set.
                 || node.attr.ownership != Ownership::Own
-                || self.volume(id)?.rules == Rules::Unknown)
+                || self.volume(id)?.rules == Rules::Unknown
+                || self.may_be_lock(place, now))
         {
             return self.attempt(
                 Attempt::Link {
@@ -119,7 +121,9 @@ impl Replica {
                 },
             )?;
         }
-        self.log_times(place.dir)
+        self.log_times(place.dir)?;
+        self.note_unlocked(id);
+        Ok(())
     }
 
     /// Renames a file, with the `flags` of renameat2(2).
@@ -160,7 +164,8 @@ impl Replica {
                 .any(|id| id < NodeId::FIRST_OF_HOST && self.directory(id).is_ok()),
             Rules::Network | Rules::Unknown => is_exchange,
         };
-        if is_unforeseeable || self.may_cross(from.dir, to.dir)? {
+        let is_lock = other.is_none() && self.may_be_lock(to, now);
+        if is_unforeseeable || is_lock || self.may_cross(from.dir, to.dir)? {
             let (from, to) = (from.clone(), to.clone());
             let replaced = other.map(|other| self.seen(other)).transpose()?;
             return self.attempt(
@@ -221,7 +226,9 @@ impl Replica {
             }
         }
         self.log_times(from.dir)?;
-        self.log_times(to.dir)
+        self.log_times(to.dir)?;
+        self.note_unlocked(id);
+        Ok(())
     }
 
     pub(super) fn check_writable(&self, id: NodeId) -> Answer<()> {

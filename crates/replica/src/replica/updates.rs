@@ -4,6 +4,7 @@
 use super::{Effect, Replica};
 use crate::attr::Attr;
 use crate::content::Content;
+use crate::directory::Unlisted;
 use crate::log::Entry;
 use crate::messages::{Change, Found, Seq, Update};
 use crate::name::{NodeId, Place};
@@ -21,13 +22,27 @@ impl Replica {
                 for (name, found) in entries {
                     self.update_entry(Place { dir, name }, found);
                 }
+                let unlisted = match self.volume(dir).is_ok_and(|it| it.has_unlisted_names) {
+                    true => Unlisted::Any,
+                    false => Unlisted::Snapshots,
+                };
                 let directory = self
                     .nodes
                     .get_mut(&dir)
                     .and_then(|dir| dir.directory.as_mut());
                 if let Some(directory) = directory.filter(|_| is_complete) {
+                    directory.unlisted = unlisted;
                     directory.complete();
                 }
+            }
+            Update::Hidden(place) => {
+                let directory = self
+                    .node_mut(place.dir)
+                    .ok()
+                    .and_then(|dir| dir.directory.as_mut());
+                directory
+                    .into_iter()
+                    .for_each(|directory| directory.hide(&place.name));
             }
             Update::Changed(found) => self.update_file(found),
             Update::Gone(ids) => ids.into_iter().for_each(|id| self.lose(id)),
@@ -55,7 +70,7 @@ impl Replica {
             }
             Update::Volume(mount, volume) => self.update_volume(mount, volume),
             Update::Attempted(seq, verdict) => self.conclude_attempt(seq, verdict),
-            Update::Unlisted(..) | Update::Mounts(_) => {}
+            Update::Unlisted(..) | Update::Mounts(_) | Update::Events(_) => {}
         }
     }
 
@@ -67,6 +82,7 @@ impl Replica {
     /// Shows home's inode numbers and times for the files that jobs have changed. No job may be running: git would take its files for changed.
     pub fn adopt(&mut self) {
         self.jobs_began = self.log.head;
+        self.changed_at_home.clear();
         for (id, attr) in std::mem::take(&mut self.settled) {
             self.note_device(attr.device);
             if let Some(node) = self.nodes.get_mut(&id) {
@@ -127,7 +143,8 @@ impl Replica {
             attr,
         }: Found,
     ) {
-        let applied = self.log.applied;
+        // The kernel keeps nothing provisional, and would ignore the answer that it waits for after an invalidation.
+        let (applied, is_cached) = (self.log.applied, !self.is_provisional(id));
         let Some(node) = self.nodes.get_mut(&id).filter(|node| {
             (node.epoch != epoch || node.attr.nlink == 0 && attr.nlink > 0)
                 && node.attr.kind == attr.kind
@@ -135,6 +152,9 @@ impl Replica {
         }) else {
             return;
         };
+        if node.directory.is_some() {
+            self.changed_at_home.insert(id, attr.ctime);
+        }
         if node.is_pending(applied) {
             return self.ask_again(Change::RefreshFile(id));
         }
@@ -143,11 +163,12 @@ impl Replica {
             (edits.settled, edits.mtime_at_home) = (None, None);
             self.effects.extend(former.spool.map(Effect::Unspool));
         }
-        self.effects
-            .extend((node.lookups > 0).then_some(match node.directory {
+        self.effects.extend(
+            (node.lookups > 0 && is_cached).then_some(match node.directory {
                 Some(_) => Effect::StaleAttr(id),
                 None => Effect::StaleContent(id),
-            }));
+            }),
+        );
         let device = attr.device;
         (node.attr, node.epoch, node.has_own_ino) = (attr, epoch, false);
         let is_shown = node.lookups > 0;
@@ -171,6 +192,7 @@ impl Replica {
             .extend((node.lookups > 0).then_some(Effect::StaleAttr(id)));
         let mut names = Vec::new();
         if let Some(directory) = &mut node.directory {
+            directory.unlisted = Unlisted::None;
             directory.complete();
             names.extend(directory.after(0).map(|(_, name, _)| name.clone()));
         }

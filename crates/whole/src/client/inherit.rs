@@ -100,6 +100,7 @@ impl Inheritance {
                 .transpose()
                 .context("examine the terminal")?,
             terminals: super::terminal::numbers(),
+            interpreters: crate::interpreters::own(),
             jobs: options.jobs,
         };
         leave_jobserver(&mut spec);

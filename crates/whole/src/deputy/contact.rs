@@ -7,7 +7,8 @@ use node::probes::{DOUBT_AFTER, Inquiry, SAMPLE_EVERY, Tunnel};
 use protocol::Closer;
 use protocol::contact::{Answer, Contact, Loss, News, Sample, Stake};
 
-use super::Deputy;
+use super::{Deputy, State};
+use crate::wire::StreamId;
 
 /// Follows the contact by these `lanes`, until the host is lost.
 pub(super) fn follow(deputy: &Arc<Deputy>, lanes: &[Closer]) {
@@ -32,6 +33,7 @@ fn follow_while_busy(deputy: &Deputy, lanes: &[Closer]) -> Option<Loss> {
         std::thread::sleep(SAMPLE_EVERY);
         let runtime = {
             let state = sys::thread::lock(&deputy.state);
+            reset_unanswered(&state);
             (!state.is_idle() && state.lost.is_none()).then_some(state.runtime)?
         };
         let direct = lanes.iter().filter_map(Closer::unheard_for).min();
@@ -67,6 +69,19 @@ fn follow_while_busy(deputy: &Deputy, lanes: &[Closer]) -> Option<Loss> {
             }
             Some(News::Lost(loss)) => return Some(loss),
             None => {}
+        }
+    }
+}
+
+/// Resets the connections to a job's ports that the host has not heard of in time, so that their peers can do without
+/// it.
+fn reset_unanswered(state: &State) {
+    for (id, stream) in &state.streams {
+        if matches!(id, StreamId::Incoming(_))
+            && state.heard < Some(stream.began)
+            && state.is_silent_since(stream.began)
+        {
+            stream.abandon();
         }
     }
 }

@@ -24,7 +24,7 @@ use crate::wire::{self, Batch, Chunk, ToHost, Welcome};
 pub(super) const QUEUED_BYTES_MAX: usize = 4 << 20;
 const PREFETCHED_BYTES_MAX: usize = 256 << 10;
 /// Home's changes are gathered for this long.
-const GATHER: Duration = Duration::from_millis(25);
+const GATHER: Duration = Duration::from_millis(8);
 /// Changes that inotify misses are looked for after this time, or after so many times as long as the last search took.
 const PATROL_EVERY: Duration = Duration::from_secs(1);
 const PATROL_PART: u32 = 50;
@@ -137,13 +137,18 @@ pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, 
         };
         for Batch { changes, reached } in batches {
             deputy.host.drain_to(4 * QUEUED_BYTES_MAX);
-            let (reached, problems, excess) = deputy.with_mirror(|mirror| {
+            let (reached, problems, excess, broken) = deputy.with_mirror(|mirror| {
                 (
                     mirror.apply(changes, reached),
                     mirror.take_problems(),
                     mirror.excess(),
+                    mirror.broken_promise(),
                 )
             });
+            if let Some(why) = broken {
+                lock(&deputy.state).add_problems(&problems);
+                return deputy.lose(why);
+            }
             deputy.twins.advance(deputy, reached);
             deputy.change(|state| {
                 state.applied = state.applied.max(reached);

@@ -28,17 +28,19 @@ const REQUEST_WITHIN: Duration = Duration::from_secs(60);
 const TRUSTED_FOR: Duration = Duration::from_secs(2);
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-#[derive(Clone)]
 pub(super) struct HomeSide {
     pub(super) deputy: Arc<Deputy>,
-    pub(super) id: StreamId,
     /// Whether its bytes come from a process at home, which may have changed files.
     pub(super) is_local: bool,
 }
 
 impl Side for HomeSide {
-    fn send(&self, flow: Flow) {
-        self.deputy.host.send(&ToHost::Stream(self.id, flow));
+    fn send(&self, id: StreamId, flow: Flow) {
+        self.deputy.host.send(&ToHost::Stream(id, flow));
+    }
+
+    fn note_unpassed(&self) {
+        lock(&self.deputy.state).has_unpassed = true;
     }
 
     fn mark(&self) -> Seq {
@@ -220,15 +222,15 @@ fn start(
         )?;
         // Their input waits for the same lock, and so follows the job.
         let relay = |((index, channel), file): ((u16, _), OwnedFd)| {
+            let side = Arc::new(HomeSide {
+                deputy: Arc::clone(deputy),
+                is_local: true,
+            });
             Stream::start(
+                StreamId::Inherited(id, index),
                 file.into(),
-                channel,
-                End::Home,
-                HomeSide {
-                    deputy: Arc::clone(deputy),
-                    id: StreamId::Inherited(id, index),
-                    is_local: true,
-                },
+                (channel, End::Original),
+                side,
             )
         };
         let streams = (0..)

@@ -2,12 +2,14 @@
 
 use std::io::{self, Read};
 use std::net::{IpAddr, Ipv4Addr, TcpStream};
+use std::os::fd::AsFd;
 use std::process::Child;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use nix::poll::PollFlags;
 use node::api::daemon::{Client, Reply, Request};
 use node::api::job::{HOME_NODE, shown};
 use node::api::job_daemon::{self, Held};
@@ -22,6 +24,8 @@ use sys::thread::SMALL_STACK_BYTES;
 use super::{Setup, Way};
 use crate::{threads, wire};
 
+/// How long a runtime on this machine may take to save its changes.
+const SAVES_WITHIN: Duration = Duration::from_secs(60);
 /// Longest time that a runtime may take to open a lane.
 const START_WITHIN: Duration = Duration::from_secs(30);
 /// How long its last words are waited for.
@@ -227,9 +231,17 @@ impl Runtime {
         }
     }
 
-    /// Waits for its end, if it is our child.
-    pub(super) fn reap(self) {
-        self.child
-            .map(|mut child| child.kill().and_then(|()| child.wait()));
+    /// Waits for its end, if it is our child. One that `is_lost` gets time to save its changes.
+    pub(super) fn reap(self, is_lost: bool) {
+        let Some(mut child) = self.child else { return };
+        let pid = child.id().cast_signed();
+        if is_lost
+            && let Ok(end) = sys::pidfd::open(pid)
+            && sys::signal_sets::kill(pid, supervisor_process::HOME_IS_GONE).is_ok()
+        {
+            threads::poll([Some((end.as_fd(), PollFlags::POLLIN))], Some(SAVES_WITHIN));
+        }
+        // It has ended, or is killed in vain.
+        let _ = child.kill().and_then(|()| child.wait());
     }
 }

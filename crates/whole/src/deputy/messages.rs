@@ -1,12 +1,13 @@
 //! The host's messages on the control lane. The host may be hostile, so each one is bounded and checked.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use confine::hints::Denial;
 use protocol::Receiver;
 use sys::thread::lock;
 
-use super::{Deputy, files, network};
+use super::{Deputy, fifos, files, network};
 use crate::mirror::Mirror;
 use crate::requests::Started;
 use crate::sockets::Endpoint;
@@ -26,6 +27,7 @@ impl Deputy {
             while !receiver.is_ready() && files::prefetch(self) {}
             self.host.drain_to(QUEUED_BYTES_MAX);
             let heard = wire::receive(&mut receiver).map_err(|error| error.to_string());
+            lock(&self.state).heard = Some(Instant::now());
             if let Err(why) = heard.and_then(|messages| {
                 messages
                     .into_iter()
@@ -114,6 +116,9 @@ impl Deputy {
                 let path = mirror.path(id);
                 mirror.note_denial(Denial::Write(path));
             }
+            ToHome::LeaveFifo(node) => self.change(|state| state.fifos.leave(node)),
+            ToHome::Unpassed => lock(&self.state).has_unpassed = true,
+            ToHome::Pong => {}
             ToHome::Ping => self.host.send(&ToHost::Pong),
         }
         Ok(())
@@ -131,9 +136,9 @@ impl Deputy {
                 return Err("it has sent 1 GiB that nobody here reads".to_owned());
             }
         }
-        let stream = state.streams.get(&id).cloned();
+        let stream = state.streams.get(&id.carrier()).cloned();
         drop(state);
-        match stream.is_some_and(|stream| !stream.receive(flow)) {
+        match stream.is_some_and(|stream| !stream.receive(id, flow)) {
             true => Err("it has sent more output than it may".to_owned()),
             false => Ok(()),
         }
@@ -171,6 +176,12 @@ impl Deputy {
                     .map(|()| self.with_mirror(Mirror::catch_up_fully))
                     .map(|()| None)
             }
+            Question::Lives(pid) => {
+                let lives = sys::signal_sets::kill(pid.max(1), 0);
+                // The caller is about to look at what a dead process has left.
+                self.with_mirror(Mirror::catch_up);
+                lives.map(|()| None)
+            }
             // The socket serves the container alone.
             Question::Bind(_, binding) if !self.may_use(&binding.at) => Ok(None),
             Question::Listen(twin) if self.setup.confined.is_some() && !self.twins.has(twin) => {
@@ -179,6 +190,9 @@ impl Deputy {
             Question::Connect { to, .. } if !self.may_use(&to) => Err(network::deny(self, &to)),
             Question::Bind(twin, binding) => self.twins.bind(twin, &binding).map(|()| None),
             Question::Listen(twin) => self.twins.listen(twin).map(|()| None),
+            Question::OpenFifo { node, reads, after } => {
+                return fifos::open(self, ticket, (node, reads), after);
+            }
             Question::Connect { kind, to, twin } => {
                 return network::connect(self, ticket, kind, to, twin);
             }

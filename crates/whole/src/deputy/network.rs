@@ -13,6 +13,7 @@ use sys::thread::lock;
 
 use super::Deputy;
 use super::jobs::HomeSide;
+use super::servers::Server;
 use crate::by_proc;
 use crate::job::Channel;
 use crate::sockets::{Addresses, Endpoint, Kind, News, Twin, abstract_address};
@@ -89,7 +90,7 @@ pub(super) fn announce_addresses(deputy: &Deputy) {
 }
 
 /// Counts a connection that is being made, unless there are too many.
-fn reserve(deputy: &Deputy) -> bool {
+pub(super) fn reserve(deputy: &Deputy) -> bool {
     let mut state = lock(&deputy.state);
     state.streams.retain(|_, stream| !stream.has_ended());
     let has_room = state.streams.len() + state.connecting < CONNECTIONS_MAX;
@@ -102,26 +103,48 @@ fn relay(deputy: &Arc<Deputy>, id: StreamId, socket: Socket, message: &ToHost) {
     let peer = socket.peer_addr().ok().and_then(|peer| peer.as_socket());
     // The job's socket has decided when to send. A Unix socket lacks the option.
     let _ = socket.set_tcp_nodelay(true);
+    let is_local = peer.is_none_or(|peer| {
+        lock(&deputy.state)
+            .addresses
+            .is_local(peer.ip().to_canonical())
+    });
+    start(
+        deputy,
+        id,
+        (socket.into(), Channel::Connection),
+        is_local,
+        message,
+    );
+}
+
+/// The same for any file.
+pub(super) fn start(
+    deputy: &Arc<Deputy>,
+    id: StreamId,
+    (file, channel): (OwnedFd, Channel),
+    is_local: bool,
+    message: &ToHost,
+) -> Option<Arc<Stream>> {
+    let side = Arc::new(HomeSide {
+        deputy: Arc::clone(deputy),
+        is_local,
+    });
     let mut state = lock(&deputy.state);
     state.connecting -= 1;
-    let side = HomeSide {
-        deputy: Arc::clone(deputy),
-        id,
-        is_local: peer.is_none_or(|peer| state.addresses.is_local(peer.ip().to_canonical())),
-    };
     // Under the lock, so that the stream exists when the host's first step comes.
     deputy.host.send(message);
-    if state.lost.is_none() && !state.streams.contains_key(&id) {
-        match Stream::start(
-            OwnedFd::from(socket).into(),
-            Channel::Connection,
-            End::Home,
-            side.clone(),
-        ) {
-            Ok(stream) => _ = state.streams.insert(id, stream),
-            Err(_) => stream::refuse(&side),
-        }
+    if state.lost.is_some() || state.streams.contains_key(&id) {
+        return None;
     }
+    let stream = Stream::start(
+        id,
+        file.into(),
+        (channel, End::Original),
+        Arc::clone(&side) as _,
+    );
+    let stream = stream.inspect_err(|_| stream::refuse(&*side, id)).ok()?;
+    state.streams.insert(id, Arc::clone(&stream));
+    Some(stream)
 }
 
 /// Makes a connection for a job, with the socket of its `twin` if it has one, and answers.
@@ -134,7 +157,7 @@ pub(super) fn connect(
 ) {
     let refuse =
         move |deputy: &Deputy, errno| deputy.host.send(&ToHost::Answer(ticket, Err(errno)));
-    if kind == Kind::Datagram || !reserve(deputy) {
+    if kind == Kind::Datagram && matches!(to, Endpoint::Internet(_)) || !reserve(deputy) {
         return refuse(deputy, libc::ENOBUFS);
     }
     let fail = move |deputy: &Deputy, error| {
@@ -143,12 +166,18 @@ pub(super) fn connect(
     };
     let bound = twin.and_then(|twin| deputy.twins.take(twin));
     let work = move |deputy: &Arc<Deputy>| match dial(deputy, kind, &to, bound) {
-        Ok(socket) => relay(
-            deputy,
-            StreamId::Outgoing(ticket),
-            socket,
-            &ToHost::Answer(ticket, Ok(None)),
-        ),
+        Ok(socket) => {
+            let server = Server::of(&socket, &lock(&deputy.state).addresses);
+            relay(
+                deputy,
+                StreamId::Outgoing(ticket),
+                socket,
+                &ToHost::Answer(ticket, Ok(None)),
+            );
+            server
+                .into_iter()
+                .for_each(|server| deputy.servers.note(server));
+        }
         Err(error) => fail(deputy, error),
     };
     if let Err(error) = deputy.start("connect", work) {

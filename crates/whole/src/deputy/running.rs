@@ -33,6 +33,8 @@ pub(super) struct Running<'a> {
     approval: Option<String>,
 }
 
+const UNPASSED: &str = "a message between the job and a process on this machine has lost its descriptors: only pipes, \
+    terminals, connections, and files that are open in one direction can cross; run both programs on one side";
 /// What the deputy has used since its start.
 pub(super) struct Usage {
     sent_bytes: u64,
@@ -203,7 +205,12 @@ impl<'a> Running<'a> {
             .filter_map(|stream| stream.finish().err());
         problems.extend(failures.map(|error| format!("cannot write the job's output: {error}")));
         let after = Usage::of(deputy);
+        let mut remarks = deputy.servers.take_remarks(ending.exit.cpu);
+        remarks.extend(
+            std::mem::take(&mut lock(&deputy.state).has_unpassed).then(|| UNPASSED.to_owned()),
+        );
         Some(Outcome {
+            remarks,
             exit: ending.exit,
             problems,
             hints,

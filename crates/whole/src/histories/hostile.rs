@@ -76,6 +76,7 @@ fn change(random: &mut SmallRng, outside: &[u8]) -> Change {
                 Change::Keep,
                 Change::Release,
                 Change::Sync,
+                Change::PromisedSync,
                 Change::RefreshFile,
                 Change::Settle,
                 Change::Resent,

@@ -9,8 +9,9 @@ use replica::{Effect, NodeId, acl};
 use rustix::fs::FileType;
 use sys::seccomp::watch::{Action, When};
 
-use super::calls::{Call, Located, Verdict, error};
+use super::calls::{Call, Verdict, error};
 use super::files::Files;
+use super::kernel::Located;
 use crate::clock;
 
 /// The longest value of an extended attribute, xattr(7).

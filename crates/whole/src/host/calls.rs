@@ -14,8 +14,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
 use foldhash::{HashMap, HashSet};
-use replica::NodeId;
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, StatxFlags};
+use rustix::fs::{Mode, OFlags, ResolveFlags};
 use sys::proc_text;
 use sys::process::Ids;
 use sys::seccomp::watch::{self, Action, When};
@@ -23,6 +22,7 @@ use sys::seccomp::{Listener, Notification};
 use sys::thread::lock;
 
 use super::files::Files;
+use super::kernel::Located;
 use crate::threads;
 
 /// The kernel turns this result into `EINTR`, or makes the call again, as the signal's action says.
@@ -51,7 +51,8 @@ pub(super) fn trap(ids: Ids) -> io::Result<OwnedFd> {
             Action::Fail(libc::EAFNOSUPPORT),
         ),
     ];
-    let native = std::iter::once(super::mappings::ROW)
+    let native = [super::mappings::ROW, super::watchers::ROW, super::pids::ROW]
+        .into_iter()
         .chain(always)
         .chain(locks)
         .chain(super::owners::rows(ids))
@@ -77,14 +78,6 @@ pub(super) enum Verdict {
 pub(super) struct Call<'a> {
     server: &'a Server,
     note: Notification,
-}
-
-/// A file of the replica.
-pub(super) struct Located {
-    pub(super) id: NodeId,
-    pub(super) kind: FileType,
-    /// With `O_PATH`: closing another descriptor would wait for this process's own FUSE server.
-    pub(super) file: OwnedFd,
 }
 
 pub(super) fn error(errno: i32) -> io::Error {
@@ -122,28 +115,45 @@ impl Call<'_> {
         self.text(index, libc::PATH_MAX as usize).map(PathBuf::from)
     }
 
-    /// Returns the link in `/proc` for its descriptor, which is its first argument.
-    pub(super) fn link(&self) -> String {
-        self.link_at(0)
-    }
-
-    fn link_at(&self, index: usize) -> String {
-        format!("/proc/{}/fd/{}", self.thread(), self.argument(index) as i32)
-    }
-
-    /// Returns a duplicate of that descriptor.
-    pub(super) fn descriptor(&self) -> io::Result<OwnedFd> {
+    /// Returns a duplicate of the descriptor in this argument.
+    pub(super) fn descriptor(&self, index: usize) -> io::Result<OwnedFd> {
         let thread = sys::pidfd::of_thread(self.thread())?;
-        let fd = sys::pidfd::getfd(thread.as_fd(), self.argument(0) as i32)?;
+        let fd = sys::pidfd::getfd(thread.as_fd(), self.argument(index) as i32)?;
         self.check().map(|()| fd)
+    }
+
+    /// Gives `act` a link in `/proc` to the descriptor in this argument. The link has that descriptor's permissions.
+    pub(super) fn with_link<T>(
+        &self,
+        index: usize,
+        act: impl Fn(&Path) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let link = format!("/proc/{}/fd/{}", self.thread(), self.argument(index) as i32);
+        act(link.as_ref()).or_else(|failure| match failure.kind() {
+            io::ErrorKind::NotFound => Err(error(libc::EBADF)),
+            // The process is not dumpable.
+            io::ErrorKind::PermissionDenied => act(&crate::by_proc(&self.descriptor(index)?)),
+            _ => Err(failure),
+        })
     }
 
     /// Opens the file of the descriptor in this argument with `O_PATH`.
     pub(super) fn reopen(&self, index: usize) -> io::Result<OwnedFd> {
-        match super::mounts::locate(self.link_at(index)) {
-            Err(absent) if absent.kind() == io::ErrorKind::NotFound => Err(error(libc::EBADF)),
-            opened => opened.map(Into::into),
-        }
+        self.with_link(index, |link| super::mounts::locate(link).map(Into::into))
+    }
+
+    /// Gives the number of the descriptor in its first argument to another `file`.
+    pub(super) fn replace(&self, file: &impl AsFd) -> io::Result<()> {
+        let number = self.argument(0) as i32;
+        let flags = proc_text::fdinfo::FdInfo::of(self.thread(), number)
+            .ok()
+            .and_then(|info| info.flags());
+        self.server.listener.install_with(
+            self.note.id,
+            file.as_fd(),
+            number,
+            flags.unwrap_or(libc::O_CLOEXEC),
+        )
     }
 
     /// Returns the file of its first argument, if that is of the replica.
@@ -195,18 +205,7 @@ impl Call<'_> {
 
     /// Finds out which of the replica's files this is.
     pub(super) fn identify(&self, file: OwnedFd) -> io::Result<Option<Located>> {
-        let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
-        let status = rustix::fs::statx(&file, c"", flags, StatxFlags::TYPE)?;
-        let device = rustix::fs::makedev(status.stx_dev_major, status.stx_dev_minor);
-        let Some(root) = self.server.files.kernel.root_of(device) else {
-            return Ok(None);
-        };
-        let id = NodeId(sys::files::fuse_node(file.as_fd())?);
-        Ok(Some(Located {
-            id: if id == NodeId::ROOT { root } else { id },
-            kind: FileType::from_raw_mode(status.stx_mode.into()),
-            file,
-        }))
+        self.server.files.kernel.identify(file)
     }
 
     /// Fails if the thread waits no more.

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Condvar, Mutex, RwLock};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, RwLock};
 use std::time::{Duration, Instant};
 
 use foldhash::{HashMap, HashSet};
@@ -15,10 +15,13 @@ use replica::{
 use sys::thread::lock;
 
 use super::chunks::Chunks;
+use super::fifos::Fifos;
 use super::kernel::Kernel;
 use super::mappings::Mappings;
 use super::shared_memory::{Layers, Pass};
 use super::spool::{Disk, Spool, is_full};
+use super::stale::Stale;
+use super::watchers::Watchers;
 use crate::outbox::Outbox;
 use crate::window::Window;
 use crate::wire::{ToHome, Welcome};
@@ -46,6 +49,9 @@ pub(super) struct Files {
     pub(super) chunks: Chunks,
     pub(super) kernel: Kernel,
     pub(super) mappings: Mappings,
+    pub(super) stale: Stale,
+    pub(super) watchers: Watchers,
+    pub(super) fifos: OnceLock<Fifos>,
     /// `None`: `/dev/shm` is a directory as any other, or is the container's own.
     pub(super) shared_memory: Mutex<Option<Layers>>,
     waits: Mutex<Waits>,
@@ -62,8 +68,6 @@ pub(super) struct State {
     parked: HashMap<Request, Vec<Parked>>,
     /// Calls that return when home has applied an entry.
     syncs: Vec<(Seq, Parked)>,
-    /// What the kernel has cached, and home has changed.
-    stale: Vec<Effect>,
     /// Somebody waits for the log up to this entry.
     pub(super) wanted: Seq,
     acknowledged: Seq,
@@ -104,7 +108,6 @@ impl Files {
             spools: HashMap::default(),
             parked: HashMap::default(),
             syncs: Vec::new(),
-            stale: Vec::new(),
             wanted: 0,
             acknowledged: 0,
             batches: VecDeque::new(),
@@ -124,6 +127,9 @@ impl Files {
             chunks,
             kernel: Kernel::default(),
             mappings: Mappings::default(),
+            stale: Stale::default(),
+            watchers: Watchers::default(),
+            fifos: OnceLock::new(),
             shared_memory: Mutex::default(),
             waits: Mutex::default(),
             disk: Disk::open(storage.directory.as_deref())?,
@@ -140,9 +146,11 @@ impl Files {
         for effect in state.replica.take_effects() {
             match effect {
                 Effect::Unspool(id) => unused.extend(state.spools.remove(&id)),
-                stale => state.stale.push(stale),
+                stale => self.stale.add(stale),
             }
         }
+        let urgent = state.replica.urgent();
+        self.want(&mut state, urgent);
         drop(state);
         result
     }
@@ -333,6 +341,11 @@ impl Files {
         })
     }
 
+    /// Returns the entry that home has to apply before anybody may hear from a job.
+    pub(super) fn promised(&self) -> Seq {
+        lock(&self.state).replica.promised()
+    }
+
     /// Lets the job's changes of `/dev/shm` enter the log, and tells home of those that cannot.
     pub(super) fn reconcile_shared_memory(&self, pass: Pass) {
         if let Some(layers) = &mut *lock(&self.shared_memory) {
@@ -355,7 +368,7 @@ impl Files {
         });
     }
 
-    /// Calls `done` when home has a file on its disk, or at once if its file system has none.
+    /// Calls `done` when home has a file on its disk, or at once if its file system has none, or that is promised.
     pub(super) fn sync(self: &Arc<Self>, id: NodeId, done: Parked) {
         let done: Parked = Box::new(move |files, answer| {
             let has_failed = lock(&files.state).replica.has_failed(id);
@@ -368,6 +381,7 @@ impl Files {
                 .replica
                 .volume(id)
                 .is_ok_and(|volume| volume.is_in_memory)
+                || state.replica.promise_sync(id)
             {
                 return Some((done, Ok(())));
             }
@@ -429,14 +443,6 @@ impl Files {
             std::thread::sleep(Duration::from_millis(10));
         }
         lock(&self.state).heard > before
-    }
-
-    pub(super) fn has_stale(&self) -> bool {
-        !lock(&self.state).stale.is_empty()
-    }
-
-    pub(super) fn take_stale(&self) -> Vec<Effect> {
-        std::mem::take(&mut lock(&self.state).stale)
     }
 
     /// Fails all calls that need home, also later ones.

@@ -1,11 +1,13 @@
 //! The kernel's requests for the container's files. It caches names, attributes, listings and pages until it is told
 //! otherwise, sends no opens, and writes through.
 
+mod names;
+
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{
@@ -19,7 +21,8 @@ use sys::confinement::NOBODY;
 use sys::process::Ids;
 
 use super::files::Files;
-use super::{chunks, mounts};
+use super::watchers::ECHO_TIME;
+use super::{chunks, stale};
 use crate::{clock, threads};
 
 const FOREVER: Duration = Duration::from_secs(1 << 30);
@@ -48,6 +51,8 @@ pub(super) struct Server {
     /// The file that the kernel knows as the root.
     root: NodeId,
     ids: Ids,
+    /// The last thread that has been told to repeat a call, and the name of that.
+    repeated: Arc<Mutex<Option<(u32, Place)>>>,
 }
 
 fn new_mode(mode: u32, umask: u32) -> NewMode {
@@ -142,7 +147,7 @@ fn of_entry(stat: &Stat, ids: Ids) -> (FileAttr, Duration) {
     };
     (
         attr,
-        if stat.ino == stat.node.0 {
+        if stat.ino == stat.node.0 && !stat.is_provisional {
             FOREVER
         } else {
             Duration::ZERO
@@ -173,6 +178,7 @@ impl Server {
             files: Arc::clone(files),
             root,
             ids,
+            repeated: Arc::default(),
         }
     }
 
@@ -200,38 +206,6 @@ impl Server {
         self.files.call(call)
     }
 
-    fn entry(
-        &self,
-        reply: ReplyEntry,
-        call: impl FnMut(&mut Replica) -> Result<Option<Stat>, Refusal> + Send + 'static,
-    ) {
-        let ids = self.ids;
-        self.files.serve(call, move |result| match result {
-            Ok(stat) => {
-                // The kernel remembers an entry with the id 0 as a missing name.
-                let (attr, lasts) = of_entry(&stat.unwrap_or_default(), ids);
-                reply.entry_with_ttls(&lasts, &FOREVER, &attr, Generation(0));
-            }
-            Err(errno) => reply.error(Errno::from_i32(errno)),
-        });
-    }
-
-    fn make(
-        &self,
-        place: Result<Place, Refusal>,
-        kind: Kind,
-        mode: NewMode,
-        target: Vec<u8>,
-        reply: ReplyEntry,
-    ) {
-        self.files.make_room(0);
-        self.entry(reply, move |replica| {
-            replica
-                .create(&place.clone()?, (kind, mode), &target, clock::now())
-                .map(Some)
-        });
-    }
-
     fn change(
         &self,
         reply: ReplyEmpty,
@@ -250,10 +224,31 @@ impl Server {
         call: impl FnMut(&mut Replica) -> Result<Stat, Refusal> + Send + 'static,
     ) {
         let ids = self.ids;
-        self.files.serve(call, move |stat| match stat {
-            Ok(stat) => reply.attr(&FOREVER, &attributes(&stat, ids)),
-            Err(errno) => reply.error(Errno::from_i32(errno)),
+        self.files
+            .serve(call, move |stat| answer_attr(reply, stat, ids, FOREVER));
+    }
+
+    /// Gives the attributes of a file to `done`, with the time for which they hold.
+    fn examine(
+        &self,
+        ino: INodeNo,
+        done: impl FnOnce(Result<Stat, i32>, Duration) + Send + 'static,
+    ) {
+        let (id, files) = (self.node(ino), Arc::clone(&self.files));
+        stale::pass_fence(&self.files, id, move |is_open| {
+            let lasts = if is_open { FOREVER } else { Duration::ZERO };
+            files.serve(
+                move |replica| replica.examine(id),
+                move |stat| done(stat, lasts),
+            );
         });
+    }
+}
+
+fn answer_attr(reply: ReplyAttr, stat: Result<Stat, i32>, ids: Ids, lasts: Duration) {
+    match stat {
+        Ok(stat) => reply.attr(&lasts, &attributes(&stat, ids)),
+        Err(errno) => reply.error(Errno::from_i32(errno)),
     }
 }
 
@@ -276,11 +271,7 @@ impl fuser::Filesystem for Server {
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        if let Some(id) = mounts::wanted_file(request.pid(), name) {
-            return self.entry(reply, move |replica| replica.refer(id).map(Some));
-        }
-        let (dir, name) = (self.node(parent), name.to_owned());
-        self.entry(reply, move |replica| replica.lookup(dir, name.as_bytes()));
+        self.look_up(request, (parent, name), reply);
     }
 
     fn forget(&self, _: &Request, ino: INodeNo, count: u64) {
@@ -289,8 +280,8 @@ impl fuser::Filesystem for Server {
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        let id = self.node(ino);
-        self.attr(reply, move |replica| replica.examine(id));
+        let ids = self.ids;
+        self.examine(ino, move |stat, lasts| answer_attr(reply, stat, ids, lasts));
     }
 
     fn statx(
@@ -302,28 +293,25 @@ impl fuser::Filesystem for Server {
         _: StatxMask,
         reply: ReplyStatx,
     ) {
-        let (id, ids) = (self.node(ino), self.ids);
-        self.files.serve(
-            move |replica| replica.examine(id),
-            move |stat| match stat {
-                Ok(stat) => {
-                    let btime = stat.born.map(system_time);
-                    reply.statx(
-                        &FOREVER,
-                        &StatxAttr {
-                            btime,
-                            ..attributes(&stat, ids).into()
-                        },
-                    )
-                }
-                Err(errno) => reply.error(Errno::from_i32(errno)),
-            },
-        );
+        let ids = self.ids;
+        self.examine(ino, move |stat, lasts| match stat {
+            Ok(stat) => {
+                let btime = stat.born.map(system_time);
+                reply.statx(
+                    &lasts,
+                    &StatxAttr {
+                        btime,
+                        ..attributes(&stat, ids).into()
+                    },
+                )
+            }
+            Err(errno) => reply.error(Errno::from_i32(errno)),
+        });
     }
 
     fn setattr(
         &self,
-        _: &Request,
+        request: &Request,
         ino: INodeNo,
         mode: Option<u32>,
         uid: Option<u32>,
@@ -340,8 +328,13 @@ impl fuser::Filesystem for Server {
         drops_privileges: bool,
         reply: ReplyAttr,
     ) {
-        self.files.make_room(0);
         let id = self.node(ino);
+        if request.pid() == names::RUNTIME
+            && mtime.is_some_and(|it| time(it, Time::default()) == ECHO_TIME)
+        {
+            return self.attr(reply, move |replica| replica.examine(id));
+        }
+        self.files.make_room(0);
         self.attr(reply, move |replica| {
             let now = clock::now();
             let names_time = [atime, mtime]
@@ -371,7 +364,7 @@ impl fuser::Filesystem for Server {
 
     fn mknod(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
@@ -387,17 +380,16 @@ impl fuser::Filesystem for Server {
             _ => return reply.error(Errno::EPERM),
         };
         self.make(
-            self.place(parent, name),
-            kind,
-            new_mode(mode, umask),
-            Vec::new(),
+            request,
+            (parent, name),
+            (kind, new_mode(mode, umask), Vec::new()),
             reply,
         );
     }
 
     fn mkdir(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
@@ -406,17 +398,16 @@ impl fuser::Filesystem for Server {
         reply: ReplyEntry,
     ) {
         self.make(
-            self.place(parent, name),
-            Kind::Directory,
-            new_mode(mode, umask),
-            Vec::new(),
+            request,
+            (parent, name),
+            (Kind::Directory, new_mode(mode, umask), Vec::new()),
             reply,
         );
     }
 
     fn symlink(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         target: &Path,
@@ -424,10 +415,13 @@ impl fuser::Filesystem for Server {
         reply: ReplyEntry,
     ) {
         self.make(
-            self.place(parent, name),
-            Kind::Symlink,
-            new_mode(0o777, 0),
-            target.as_os_str().as_bytes().to_vec(),
+            request,
+            (parent, name),
+            (
+                Kind::Symlink,
+                new_mode(0o777, 0),
+                target.as_os_str().as_bytes().to_vec(),
+            ),
             reply,
         );
     }
@@ -478,31 +472,28 @@ impl fuser::Filesystem for Server {
         }
     }
 
-    fn link(&self, _: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let (id, place) = (self.node(ino), self.place(parent, name));
-        self.files.make_room(0);
-        self.entry(reply, move |replica| {
-            replica.link(id, &place.clone()?, clock::now()).map(Some)
-        });
+    fn link(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        parent: INodeNo,
+        name: &OsStr,
+        reply: ReplyEntry,
+    ) {
+        self.add_link(request, ino, (parent, name), reply);
     }
 
-    fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let place = self.place(parent, name);
-        self.change(reply, move |replica, now| {
-            replica.remove(&place.clone()?, false, now)
-        });
+    fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.remove(request, (parent, name), false, reply);
     }
 
-    fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let place = self.place(parent, name);
-        self.change(reply, move |replica, now| {
-            replica.remove(&place.clone()?, true, now)
-        });
+    fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.remove(request, (parent, name), true, reply);
     }
 
     fn rename(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         new_parent: INodeNo,
@@ -511,10 +502,12 @@ impl fuser::Filesystem for Server {
         _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let (from, to) = (self.place(parent, name), self.place(new_parent, new_name));
-        self.change(reply, move |replica, now| {
-            replica.rename(&from.clone()?, &to.clone()?, flags.bits(), now)
-        });
+        self.move_name(
+            request,
+            [(parent, name), (new_parent, new_name)],
+            flags.bits(),
+            reply,
+        );
     }
 
     fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {

@@ -19,6 +19,7 @@ use sys::signal_sets::{self, Pending};
 use super::mounts::{self, Mounts, Wanted};
 use super::terminals::Terminals;
 use super::{calls, leader, network, root};
+use crate::interpreters::{Registered, Rules};
 use crate::wire::JobId;
 use crate::{local, threads};
 
@@ -44,8 +45,8 @@ pub(super) enum ToInit {
     Arrange(Vec<Wanted>),
     /// A layer of `/dev/shm` has changed. Comes with such a socket, too.
     Refresh,
-    /// Comes with the leader's socket. It has the numbers of home's terminals, and that of the job's.
-    Lead(JobId, Vec<u32>, Option<u32>),
+    /// Comes with the leader's socket. It has the numbers of home's terminals, that of the job's, and home's rules.
+    Lead(JobId, Vec<u32>, Option<u32>, Option<Rules>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -155,6 +156,7 @@ fn serve(parent: &UnixStream, factory: &UnixStream, mut mounts: Mounts) -> anyho
     let signals = Pending::open(taken.into_iter().map(signal_sets::of).sum())?;
     prctl::set_pdeathsig(PARENT_IS_DEAD)?;
     let (mut last, mut terminals, mut has_hung_up) = (0, Terminals::default(), false);
+    let mut interpreters = Registered::default();
     loop {
         let files = [parent.as_fd(), factory.as_fd(), signals.as_fd()];
         let [order, request, _] =
@@ -182,7 +184,8 @@ fn serve(parent: &UnixStream, factory: &UnixStream, mut mounts: Mounts) -> anyho
             match order {
                 ToInit::Arrange(wanted) => mounts.arrange(&wanted, &socket),
                 ToInit::Refresh => mounts.refresh_overlay(),
-                ToInit::Lead(job, of_home, own) => {
+                ToInit::Lead(job, of_home, own, rules) => {
+                    interpreters.update(rules);
                     (last, reaps) = (job, true);
                     let master = terminals.update(of_home, own);
                     match process::fork() {

@@ -1,6 +1,5 @@
 //! Carries out home's orders in their order. Before a job starts or gets input, the kernel forgets what home has changed.
 
-use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -11,7 +10,6 @@ use std::time::Duration;
 
 use anyhow::Context;
 use foldhash::HashMap;
-use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::time::ClockId;
 use replica::{Effect, Mount, NodeId, Replica, Seq, Time};
 use sys::thread::lock;
@@ -36,6 +34,8 @@ const LAST_BYTES_WITHIN: Duration = Duration::from_secs(10);
 
 pub(super) enum Order {
     Invalidate,
+    /// Watchers are to hear of these.
+    Echo(Vec<replica::event::Event>),
     Mount(Vec<Mount>),
     /// With home's time.
     Start(JobId, Box<Spec>, Time),
@@ -67,16 +67,16 @@ pub(super) struct Jobs {
 
 struct HostSide {
     services: Arc<Services>,
-    id: StreamId,
     channel: Channel,
 }
 
 impl Side for HostSide {
-    fn send(&self, flow: Flow) {
-        self.services
-            .files
-            .home
-            .send(&ToHome::Stream(self.id, flow));
+    fn send(&self, id: StreamId, flow: Flow) {
+        self.services.files.home.send(&ToHome::Stream(id, flow));
+    }
+
+    fn note_unpassed(&self) {
+        self.services.files.home.send(&ToHome::Unpassed);
     }
 
     fn mark(&self) -> Seq {
@@ -84,7 +84,7 @@ impl Side for HostSide {
         self.services.opens.report_before_output();
         match self.channel {
             // Progress is shown at once.
-            Channel::Console | Channel::Input => 0,
+            Channel::Console | Channel::Input => self.services.files.promised(),
             // No process is woken by it, so there is no hurry.
             Channel::Log => {
                 self.services.files.mappings.write_back();
@@ -99,21 +99,6 @@ impl Side for HostSide {
     fn await_mark(&self, _: Seq) -> bool {
         true
     }
-}
-
-/// Returns our end of a new channel, and the job's.
-fn ends(channel: Channel) -> io::Result<(File, OwnedFd)> {
-    let (ours, theirs): (OwnedFd, OwnedFd) = match channel {
-        Channel::Console | Channel::Duplex | Channel::Connection => {
-            UnixStream::pair().map(|(ours, theirs)| (ours.into(), theirs.into()))?
-        }
-        Channel::Input => io::pipe().map(|(reader, writer)| (writer.into(), reader.into()))?,
-        Channel::Output | Channel::Log => {
-            io::pipe().map(|(reader, writer)| (reader.into(), writer.into()))?
-        }
-    };
-    fcntl(&ours, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
-    Ok((ours.into(), theirs))
 }
 
 impl Jobs {
@@ -149,6 +134,12 @@ impl Jobs {
         for order in &inbox {
             match order {
                 Order::Invalidate => self.invalidate(),
+                Order::Echo(events) => {
+                    self.catch_up();
+                    events
+                        .iter()
+                        .for_each(|event| super::watchers::echo(&self.files, event));
+                }
                 Order::Mount(mounts) => {
                     self.catch_up();
                     self.unmounted = self.container.arrange(&mounts, &self.files).err();
@@ -177,7 +168,7 @@ impl Jobs {
                     let stream = self.streams.get(&id).cloned();
                     stream
                         .or_else(|| self.services.network.connections.get(id))
-                        .map(|stream| stream.receive(flow));
+                        .map(|stream| stream.receive(id, flow));
                 }
                 Order::Answer(ticket, answer) => {
                     self.catch_up();
@@ -220,7 +211,7 @@ impl Jobs {
             for order in inbox {
                 match order {
                     Order::Stream(id, flow) => {
-                        _ = (services.network.connections.get(id)).map(|it| it.receive(flow))
+                        _ = (services.network.connections.get(id)).map(|it| it.receive(id, flow))
                     }
                     Order::Save => _ = services.saver.save(),
                     _ => {}
@@ -233,8 +224,7 @@ impl Jobs {
     }
 
     fn invalidate(&self) {
-        let stale = self.files.take_stale();
-        self.files.kernel.invalidate(&stale);
+        let stale = self.files.stale.invalidate(&self.files.kernel);
         let state = lock(&self.files.state);
         let is_shared_memory = |effect: &Effect| {
             let id = match effect {
@@ -262,6 +252,7 @@ impl Jobs {
 
     fn report_idle(&mut self) {
         self.files.with(|state| state.is_busy = false);
+        self.files.watchers.clear();
         self.streams.retain(|_, stream| !stream.has_ended());
         let connections = self.services.network.connections.all();
         connections.iter().for_each(|stream| stream.hang_up());
@@ -299,7 +290,7 @@ impl Jobs {
         let (socket, of_leader) = UnixStream::pair()?;
         let channels = spec
             .streams()
-            .map(|channel| Ok((channel, ends(channel)?)))
+            .map(|channel| Ok((channel, stream::ends(channel)?)))
             .collect::<io::Result<Vec<_>>>()
             .context("make the job's pipes")?;
         self.streams.retain(|_, stream| !stream.has_ended());
@@ -308,10 +299,10 @@ impl Jobs {
             let id = StreamId::Inherited(job, index);
             let side = HostSide {
                 services: Arc::clone(&self.services),
-                id,
                 channel,
             };
-            let stream = Stream::start(ours, channel, End::Host, side).context("start a thread")?;
+            let stream = Stream::start(id, ours, (channel, End::StandIn), Arc::new(side))
+                .context("start a thread")?;
             self.streams.insert(id, Arc::clone(&stream));
             if channel == Channel::Log {
                 self.services.output_locks.add(&theirs, id, &stream)?;
@@ -327,6 +318,7 @@ impl Jobs {
                 job,
                 spec.terminals.clone(),
                 spec.terminal.and_then(|terminal| terminal.number),
+                spec.interpreters.clone(),
             ),
             &[of_leader.as_fd()],
         )
@@ -411,7 +403,7 @@ fn conclude(
     files.with(|state| state.jobs = state.jobs.saturating_sub(1));
     files.upload_due.notify_one();
     let after = services.conclude();
-    streams.iter().for_each(|stream| stream.flush());
+    streams.iter().for_each(|stream| stream.conclude());
     let (waited, misses) = files.waits();
     let ending = report.map(|exit| Ending {
         exit,

@@ -1,6 +1,7 @@
 //! The kernel's side of the container's files. Each of home's file systems gets a FUSE connection, and so a device
 //! number. All connections show the one replica.
 
+use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -9,7 +10,7 @@ use anyhow::Context;
 use fuser::INodeNo;
 use nix::poll::PollFlags;
 use replica::{Effect, NodeId};
-use rustix::fs::{AtFlags, StatxFlags};
+use rustix::fs::{AtFlags, FileType, StatxFlags};
 use sys::process::Ids;
 use sys::thread::lock;
 
@@ -32,6 +33,14 @@ pub(super) struct Mounted {
     pub(super) place: OwnedFd,
 }
 
+/// A file of the replica.
+pub(super) struct Located {
+    pub(super) id: NodeId,
+    pub(super) kind: FileType,
+    /// With `O_PATH`: closing another descriptor would wait for this process's own FUSE server.
+    pub(super) file: OwnedFd,
+}
+
 #[derive(Default)]
 pub(super) struct Kernel(Mutex<Vec<Arc<Connection>>>);
 
@@ -39,6 +48,7 @@ struct Connection {
     root: NodeId,
     device: u64,
     notifier: fuser::Notifier,
+    place: OwnedFd,
     /// Whether it has had a request. Until then the kernel has nothing of it, and no thread serves it.
     is_used: AtomicBool,
 }
@@ -72,6 +82,7 @@ pub(super) fn connect(files: &Arc<Files>, mounted: Mounted, ids: Ids) -> anyhow:
         root,
         device: rustix::fs::makedev(found.stx_dev_major, found.stx_dev_minor),
         notifier: session.notifier(),
+        place,
         is_used: false.into(),
     });
     let own = Arc::downgrade(&connection);
@@ -104,11 +115,36 @@ impl Kernel {
     }
 
     /// Returns the root of the file system with this `device` number, if that shows the replica.
-    pub(super) fn root_of(&self, device: u64) -> Option<NodeId> {
+    fn root_of(&self, device: u64) -> Option<NodeId> {
         lock(&self.0)
             .iter()
             .find(|connection| connection.device == device)
             .map(|connection| connection.root)
+    }
+
+    /// Returns the container's root directory, with `O_PATH`.
+    pub(super) fn root(&self) -> io::Result<OwnedFd> {
+        let all = lock(&self.0);
+        let root = all
+            .iter()
+            .find(|connection| connection.root == NodeId::ROOT);
+        root.ok_or(io::ErrorKind::NotFound)?.place.try_clone()
+    }
+
+    /// Finds out which of the replica's files this is.
+    pub(super) fn identify(&self, file: OwnedFd) -> io::Result<Option<Located>> {
+        let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
+        let status = rustix::fs::statx(&file, c"", flags, StatxFlags::TYPE)?;
+        let device = rustix::fs::makedev(status.stx_dev_major, status.stx_dev_minor);
+        let Some(root) = self.root_of(device) else {
+            return Ok(None);
+        };
+        let id = NodeId(sys::files::fuse_node(file.as_fd())?);
+        Ok(Some(Located {
+            id: if id == NodeId::ROOT { root } else { id },
+            kind: FileType::from_raw_mode(status.stx_mode.into()),
+            file,
+        }))
     }
 
     /// Returns the device numbers of all.

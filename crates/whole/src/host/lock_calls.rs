@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use replica::{Family, Level};
 use sys::seccomp::watch::{Action, Row, When};
 
-use super::calls::{Call, error};
+use super::calls::Call;
 use crate::record;
 
 /// The numbers of these calls on i386. The filter holds back no native call with one of them.
@@ -72,10 +72,10 @@ pub(super) fn wanted(call: &Call<'_>) -> io::Result<Option<Wanted>> {
     // The structures of all ABIs begin with the type.
     let mut kind = [0; 2];
     sys::vm::read_exact(call.thread(), call.argument(2), &mut kind)?;
-    // The link has the permissions of its descriptor.
     let is_writable = || {
-        let link = fs::symlink_metadata(call.link()).or(Err(error(libc::EBADF)));
-        link.map(|link| link.mode() & libc::S_IWUSR != 0)
+        call.with_link(0, |link| {
+            Ok(fs::symlink_metadata(link)?.mode() & libc::S_IWUSR != 0)
+        })
     };
     let level = match record::level(i16::from_ne_bytes(kind)) {
         Some(Level::Free) => Level::Free,

@@ -13,8 +13,9 @@ use rustix::fs::{FileType, FlockOperation};
 use sys::proc_text::{self, stat::Field, stat::Stat};
 use sys::thread::lock;
 
-use super::calls::{Call, Located, Verdict, error};
+use super::calls::{Call, Verdict, error};
 use super::files::Files;
+use super::kernel::Located;
 use super::lock_calls::{self, Wanted};
 use super::questions::Questions;
 use crate::record::{self, Record};
@@ -158,7 +159,7 @@ impl Locks {
         while !self.admit(call, &file, &wanted)? {
             if wanted.family == Family::Flock && pause == PAUSE_MIN {
                 // A conversion gives its shared lock up, flock(2). Otherwise two sides could wait for each other.
-                rustix::fs::flock(call.descriptor()?, FlockOperation::Unlock)?;
+                rustix::fs::flock(call.descriptor(0)?, FlockOperation::Unlock)?;
             }
             if !wanted.waits {
                 return Err(error(libc::EAGAIN));

@@ -1,4 +1,4 @@
-//! Home's network in a container. The container has only a loopback, on which every address is local. So a job's sockets are real ones,
+//! Home's network in a container. Every address is local on the container's loopback. So a job's sockets are real ones,
 //! and their peers are *stand-ins*: sockets of this process that have the addresses of the true peers.
 
 mod connections;
@@ -125,7 +125,7 @@ impl Network {
 
     /// Serves bind(2), listen(2) and connect(2).
     pub(super) fn serve(self: &Arc<Self>, call: &Call<'_>) -> io::Result<Verdict> {
-        let socket = Socket::from(call.descriptor()?);
+        let socket = Socket::from(call.descriptor(0)?);
         let Some(kind) = sockets::kind(&socket) else {
             return Ok(Verdict::Proceed);
         };
@@ -135,6 +135,7 @@ impl Network {
         match (call.number(), Address::of(call, &socket)?, kind) {
             (_, None, _) | (libc::SYS_bind, Some(Address::Path(_)), _) => Ok(Verdict::Proceed),
             (libc::SYS_bind, Some(Address::Internet(at)), _) => self.bind(call, &socket, kind, at),
+            (libc::SYS_bind, Some(Address::Abstract(_)), Kind::Datagram) => Ok(Verdict::Proceed),
             (libc::SYS_bind, Some(Address::Abstract(name)), _) => {
                 self.bind_abstract(call, &socket, kind, &name)
             }

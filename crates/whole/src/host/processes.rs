@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use foldhash::HashSet;
+use foldhash::{HashMap, HashSet};
 use node::api::job::{PROCESSES_MAX, TEXT_BYTES_MAX};
+use replica::NodeId;
 use rustix::fs::{AtFlags, CWD, StatxFlags};
 use sys::proc_text;
 use sys::proc_text::stat::{Field, Stat};
@@ -59,6 +60,12 @@ fn mapped_file(line: &str) -> Option<(u64, u64, bool)> {
     ))
 }
 
+/// Whether a descriptor has any of these `permissions`. Its `link` in `/proc` shows them.
+fn permits(link: &fs::DirEntry, permissions: u32) -> bool {
+    link.metadata()
+        .is_ok_and(|meta| meta.mode() & permissions != 0)
+}
+
 impl Processes {
     pub(super) fn new(proc: File, files: &Arc<Files>) -> Processes {
         Processes {
@@ -76,7 +83,12 @@ impl Processes {
             .map(move |pid| (pid, format!("{proc}/{pid}")))
     }
 
-    /// The same for one process `group`, or for all.
+    /// Whether a process or a thread has this id.
+    pub(super) fn has(&self, pid: i32) -> bool {
+        rustix::fs::statat(&self.proc, pid.to_string(), AtFlags::empty()).is_ok()
+    }
+
+    /// Returns the directories of one process `group`, or of all.
     fn directories_of(&self, group: Option<i32>) -> impl Iterator<Item = String> {
         let group_of = |directory: &str| {
             let text = proc_text::read(format!("{directory}/stat")).ok()?;
@@ -88,25 +100,50 @@ impl Processes {
 
     /// Returns the files that have descriptors, in all processes or in one `group`. It sends the replica no request.
     pub(super) fn descriptors(&self, group: Option<i32>) -> OpenFiles {
-        let (mut open, devices) = (OpenFiles::default(), self.files.kernel.devices());
+        let mut open = OpenFiles::default();
+        (self.links(group, libc::S_IFREG))
+            .for_each(|(link, ino)| open.add(ino, permits(&link, libc::S_IWUSR)));
+        open
+    }
+
+    /// Returns the links in `/proc` to the replica's files of one `kind`, each with its inode number.
+    fn links(&self, group: Option<i32>, kind: u32) -> impl Iterator<Item = (fs::DirEntry, u64)> {
+        let devices = self.files.kernel.devices();
         let tables = self
             .directories_of(group)
             .filter_map(|directory| fs::read_dir(directory + "/fd").ok());
-        for link in tables.flatten().flatten() {
+        tables.flatten().flatten().filter_map(move |link| {
             let wanted = StatxFlags::TYPE | StatxFlags::INO;
-            if let Ok(file) = rustix::fs::statx(CWD, link.path(), AtFlags::STATX_DONT_SYNC, wanted)
-                && u32::from(file.stx_mode) & libc::S_IFMT == libc::S_IFREG
-                && devices.contains(&rustix::fs::makedev(file.stx_dev_major, file.stx_dev_minor))
+            let file =
+                rustix::fs::statx(CWD, link.path(), AtFlags::STATX_DONT_SYNC, wanted).ok()?;
+            let is_wanted = u32::from(file.stx_mode) & libc::S_IFMT == kind
+                && devices.contains(&rustix::fs::makedev(file.stx_dev_major, file.stx_dev_minor));
+            is_wanted.then_some((link, file.stx_ino))
+        })
+    }
+
+    /// Returns the named pipes that have descriptors, each with whether one of those reads.
+    pub(super) fn fifos(&self) -> HashMap<NodeId, bool> {
+        let mut found = HashMap::default();
+        for (link, _) in self.links(None, libc::S_IFIFO) {
+            let fifo = super::mounts::locate(link.path())
+                .and_then(|file| self.files.kernel.identify(file.into()));
+            if let Ok(Some(fifo)) = fifo
+                && permits(&link, libc::S_IRUSR | libc::S_IWUSR)
             {
-                // The link has the permissions of its descriptor.
-                open.add(
-                    file.stx_ino,
-                    link.metadata()
-                        .is_ok_and(|meta| meta.mode() & libc::S_IWUSR != 0),
-                );
+                *found.entry(fifo.id).or_default() |= permits(&link, libc::S_IRUSR);
             }
         }
-        open
+        found
+    }
+
+    /// Returns the line of proc_pid_syscall(5) for a thread.
+    pub(super) fn call(&self, thread: i32) -> Option<String> {
+        let line = proc_text::read(format!(
+            "/proc/self/fd/{}/{thread}/syscall",
+            self.proc.as_raw_fd()
+        ));
+        Some(line.ok()?.trim_end().to_owned())
     }
 
     /// The same with the files that are mapped.

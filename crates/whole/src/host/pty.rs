@@ -8,15 +8,13 @@ use std::time::Duration;
 
 use nix::poll::PollFlags;
 use nix::unistd::{Pid, tcgetpgrp, tcsetpgrp};
-use sys::terminal::{self, LOCAL_FLAGS, Modes, OUTPUT_FLAGS, Size};
+use sys::terminal::{self, LOCAL_FLAGS, Modes, Size};
 
 use crate::console::{FromLeader, PIECE_BYTES};
 use crate::job::Terminal;
+use crate::pty::{self, Output};
 use crate::threads;
 
-/// The first byte of a read in packet mode, if data follow; and the bit that says that the modes were set. ioctl_tty(2).
-const PACKET_DATA: u8 = 0;
-const PACKET_MODES: u8 = 64;
 /// How often waiting input is offered: no event tells that a line has been read.
 const FEED_EVERY: Duration = Duration::from_millis(5);
 /// Most reads at the command's end. They take more than a pseudoterminal holds, and other processes may write on.
@@ -31,18 +29,11 @@ pub(super) struct Pty {
     typed: VecDeque<Vec<u8>>,
 }
 
-fn with_external_editing(mut modes: Modes) -> Modes {
-    modes[LOCAL_FLAGS] |= libc::EXTPROC;
-    modes
-}
-
 impl Pty {
     /// Uses the `master` that has the number of home's terminal, if that was free.
     pub(super) fn open(home: &Terminal, master: Option<File>) -> io::Result<Pty> {
         let master = master.map_or_else(terminal::open_master, Ok)?;
-        let slave = terminal::open_slave(&master)?;
-        terminal::set_modes(&slave, with_external_editing(home.modes))?;
-        terminal::set_size(&slave, home.size)?;
+        let slave = pty::open_slave(&master, home.modes, home.size)?;
         if home.is_controlling {
             terminal::control(&slave)?;
         }
@@ -117,28 +108,10 @@ impl Pty {
 
     /// Returns what the job has done next.
     pub(super) fn read(&mut self) -> Option<FromLeader> {
-        let mut packet = [0; 1 + PIECE_BYTES];
-        loop {
-            let bytes = self.master.read(&mut packet).ok()?;
-            match *packet[..bytes].split_first()?.0 {
-                PACKET_DATA => {
-                    return Some(FromLeader::Shown(
-                        as_written(&packet[1..bytes], &self.modes).into(),
-                    ));
-                }
-                status if status & PACKET_MODES != 0 => {
-                    let mut modes = terminal::modes(&self.slave).ok()?;
-                    if modes != with_external_editing(modes) {
-                        terminal::set_modes(&self.slave, with_external_editing(modes)).ok()?;
-                    }
-                    modes[LOCAL_FLAGS] &= !libc::EXTPROC;
-                    if std::mem::replace(&mut self.modes, modes) != modes {
-                        return Some(FromLeader::Modes(modes));
-                    }
-                }
-                _ => {}
-            }
-        }
+        Some(match pty::read(&self.master, &mut self.modes).ok()? {
+            Output::Shown(bytes) => FromLeader::Shown(bytes.into()),
+            Output::Modes(modes) => FromLeader::Modes(modes),
+        })
     }
 
     /// Returns all that the job has done so far.
@@ -159,15 +132,4 @@ impl Pty {
             threads::poll([Some((self.master.as_fd(), PollFlags::POLLIN))], None);
         }
     }
-}
-
-/// Removes the carriage returns that the pseudoterminal has added: home's terminal adds them again.
-fn as_written(shown: &[u8], modes: &Modes) -> Vec<u8> {
-    const ADDS: u32 = libc::OPOST | libc::ONLCR;
-    let is_added =
-        |at: usize| modes[OUTPUT_FLAGS] & ADDS == ADDS && shown[at..].starts_with(b"\r\n");
-    (0..shown.len())
-        .filter(|at| !is_added(*at))
-        .map(|at| shown[at])
-        .collect()
 }

@@ -16,7 +16,9 @@ use sys::process::Ids;
 const PLACES: [&str; 3] = ["/tmp", "/mnt", "/var/tmp"];
 /// The devices that are the same on every machine.
 const DEVICES: [&str; 6] = ["null", "zero", "full", "random", "urandom", "tty"];
-const LINKS: [(&str, &str); 5] = [
+const LINKS: [(&str, &str); 6] = [
+    // As under systemd.
+    ("log", "/run/systemd/journal/dev-log"),
     ("ptmx", "pts/ptmx"),
     ("fd", "/proc/self/fd"),
     ("stdin", "/proc/self/fd/0"),
@@ -29,6 +31,22 @@ const NO_TEXT: Option<&str> = None;
 
 fn mount_new(kind: &str, at: &str, flags: MsFlags, options: &str) -> nix::Result<()> {
     nix::mount::mount(Some(kind), at, Some(kind), flags, Some(options))
+}
+
+/// Returns the flags for another mount of `/proc` or `/sys`. A user may not change how that keeps access times.
+fn like(path: &str) -> MsFlags {
+    let found = statvfs(path).map_or(FsFlags::ST_RELATIME, |found| found.flags());
+    let mut flags = PLAIN | MsFlags::MS_NOEXEC;
+    flags.set(MsFlags::MS_NOATIME, found.contains(FsFlags::ST_NOATIME));
+    flags.set(
+        MsFlags::MS_NODIRATIME,
+        found.contains(FsFlags::ST_NODIRATIME),
+    );
+    flags.set(
+        MsFlags::MS_STRICTATIME,
+        !found.intersects(FsFlags::ST_NOATIME | FsFlags::ST_RELATIME),
+    );
+    flags
 }
 
 fn bind(from: &str, at: &str) -> nix::Result<()> {
@@ -87,7 +105,7 @@ pub(super) fn mount(ids: Ids) -> anyhow::Result<(&'static str, File)> {
         .find(|place| Path::new(place).is_dir())
         .context("there is no /tmp")?;
     // The kernel lets a user mount a /proc only where one is fully visible already.
-    mount_new("proc", place, PLAIN | MsFlags::MS_NOEXEC, "").and_then(|()| umount2(place, MntFlags::empty())).map_err(|errno| {
+    mount_new("proc", place, like("/proc"), "").and_then(|()| umount2(place, MntFlags::empty())).map_err(|errno| {
         anyhow!(
             "mount /proc: {}; parts of this machine's /proc are masked, which its administrator ends by `docker run --security-opt \
              systempaths=unconfined`, or by ProtectKernelTunables=no in `systemctl edit`",
@@ -102,8 +120,8 @@ pub(super) fn mount(ids: Ids) -> anyhow::Result<(&'static str, File)> {
 /// Completes the tree at `place`, and makes it the root. Nothing else of this machine's files stays in reach.
 pub(super) fn enter(place: &str) -> anyhow::Result<()> {
     std::env::set_current_dir(place).context("enter home's root directory")?;
-    mount_new("proc", "proc", PLAIN | MsFlags::MS_NOEXEC, "").context("mount /proc")?;
-    let read_only = PLAIN | MsFlags::MS_NOEXEC | MsFlags::MS_RDONLY;
+    mount_new("proc", "proc", like("/proc"), "").context("mount /proc")?;
+    let read_only = like("/sys") | MsFlags::MS_RDONLY;
     // Programs count cores and memory by these. They do without where home or this machine lacks them.
     if mount_new("sysfs", "sys", read_only, "")
         .or_else(|_| bind("/sys", "sys"))

@@ -50,7 +50,7 @@ impl Mirror {
         mut admit: impl FnMut(&Change) -> Result<()>,
     ) -> Seq {
         self.catch_up();
-        let mut afterwards = Vec::new();
+        let (mut afterwards, mut may_have_locked) = (Vec::new(), false);
         for change in changes {
             match change {
                 // A write that follows an unlock at home must not count as the job's.
@@ -58,6 +58,7 @@ impl Mirror {
                     afterwards.push(change)
                 }
                 Change::Attempt(seq, attempt) => {
+                    may_have_locked |= attempt.new_name().is_some();
                     let verdict = self.attempt(attempt, &mut admit);
                     self.updates.push(Update::Attempted(seq, verdict));
                 }
@@ -76,6 +77,9 @@ impl Mirror {
         for change in afterwards {
             // ESTALE: the replica has been told that the file or its directory is gone.
             let _ = self.make(&change);
+        }
+        if may_have_locked {
+            self.catch_up_fully();
         }
         if !self.conflicts.awaits_content() {
             self.applying.complete = self.applying.applied;
@@ -211,6 +215,7 @@ impl Mirror {
                 }
                 let set = self.set_times(*file, *atime, *mtime);
                 self.finish_file(file.node);
+                self.decide_conflict(file.node);
                 set
             }
             Change::Resent(id) => match self.conflicts.end_resending(*id) {
@@ -218,7 +223,7 @@ impl Mirror {
                 _ => Ok(()),
             },
             Change::Attempt(..) => Err(Errno::INVAL),
-            Change::Sync(id) => self.sync(*id),
+            Change::Sync(id) | Change::PromisedSync(id) => self.sync(*id),
             Change::Unlock { node, lock } => {
                 self.locks.lower(*node, *lock);
                 self.unfinished.closed.insert(*node);
@@ -237,6 +242,10 @@ impl Mirror {
         self.begin_change(id)?;
         let place = match self.begin_change_at(place)? {
             Some(other) if other == id => return Ok(()),
+            Some(other) if self.have_same_content([id, other]) => {
+                self.conflicts.differing_places.insert(place.clone());
+                return Ok(());
+            }
             Some(_) => self.divert_name(place, id)?,
             None => place.clone(),
         };
@@ -331,7 +340,8 @@ impl Mirror {
                     && (is_exchange || self.listing(other).is_ok() || !self.is_outdated(seen))
             })
         };
-        if other.is_some_and(|other| !is_expected(other)) {
+        let unexpected = other.filter(|other| !is_expected(*other));
+        if unexpected.is_some_and(|other| is_exchange || !self.have_same_content([id, other])) {
             (to, other) = (self.divert_name(&to, id)?, None);
         }
         let was_last = match other {

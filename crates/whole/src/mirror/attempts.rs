@@ -43,11 +43,13 @@ impl Mirror {
     /// Makes a change that the job has not seen yet. So a name that is taken is no conflict.
     fn make_first(&mut self, change: &Change) -> Result<()> {
         match change {
-            Change::Create { place, .. } | Change::Link { place, .. }
-                if self.begin_change_at(place)?.is_some() =>
-            {
-                Err(Errno::EXIST)
-            }
+            Change::Create { place, .. }
+            | Change::Link { place, .. }
+            | Change::Rename {
+                to: place,
+                replaced: None,
+                ..
+            } if self.begin_change_at(place)?.is_some() => Err(Errno::EXIST),
             _ => self.make(change),
         }
     }

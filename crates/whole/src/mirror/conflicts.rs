@@ -1,14 +1,15 @@
 //! Changes that meet one of home's. Home's files stay, the job's get other names, and the user is told.
 
 use std::fs::File;
+use std::path::Path;
 
 use foldhash::{HashMap, HashSet};
-use replica::{Change, Name, NodeId, Place, Seen, Update};
+use replica::{CHUNK_BYTES, Change, Kind, Name, NodeId, Place, Seen, Update};
 use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::io::{Errno, Result};
 
 use super::Mirror;
-use super::content::errno;
+use super::content::{errno, read_chunk};
 use super::status::Status;
 
 /// Most problems that wait for the user. Further ones are counted.
@@ -21,6 +22,11 @@ const STEM_BYTES_MAX: usize = 160;
 pub(super) struct Conflicts {
     /// Where a file is that the job has at another place.
     diverted: HashMap<(Place, NodeId), Place>,
+    /// The files that are diverted, and may still get the same content as home's. Each has the place that the job
+    /// has given it, and the problem that it is otherwise.
+    undecided: HashMap<NodeId, (Place, String)>,
+    /// Those of them that the job has written in place. Home's file keeps its inode.
+    rewritten: HashSet<NodeId>,
     /// The diverted files whose content the host has been asked for again.
     resending: HashMap<NodeId, Resending>,
     /// Files and names that differ from the job's. The job keeps its view until it ends.
@@ -90,9 +96,27 @@ pub(crate) fn conflict_names(name: &[u8], host: &str) -> impl Iterator<Item = Na
     })
 }
 
+/// Whether git overwrites a file without a lock at each commit or fetch. Natively the last writer wins, too.
+fn is_scratch_of_git(path: &Path) -> bool {
+    let is_in_git = path
+        .ancestors()
+        .skip(1)
+        .any(|above| above.ends_with(".git"));
+    is_in_git
+        && ["COMMIT_EDITMSG", "FETCH_HEAD"]
+            .iter()
+            .any(|name| path.ends_with(name))
+}
+
 impl Mirror {
     /// Returns a line for each conflict and failure since the last call.
     pub(crate) fn take_problems(&mut self) -> Vec<String> {
+        let undecided = &mut self.conflicts.undecided;
+        let ended = Vec::from_iter(undecided.extract_if(|id, _| !self.unfinished.is_writing(*id)));
+        for (id, (_, problem)) in ended {
+            self.conflicts.rewritten.remove(&id);
+            self.conflicts.report(problem);
+        }
         let mut problems = std::mem::take(&mut self.conflicts.problems);
         match std::mem::take(&mut self.conflicts.untold) {
             0 => {}
@@ -140,8 +164,87 @@ impl Mirror {
         Ok(())
     }
 
+    /// Whether two regular files have the same mode and bytes.
+    pub(super) fn have_same_content(&mut self, ids: [NodeId; 2]) -> bool {
+        let shown = ids.map(|id| {
+            self.restat(id)
+                .map(|it| (it.identity.kind, it.mode, it.stamp.size))
+        });
+        let Ok((Kind::File, _, size)) = shown[0] else {
+            return false;
+        };
+        let [Ok(one), Ok(other)] = ids.map(|id| self.open_file(id, OFlags::RDONLY)) else {
+            return false;
+        };
+        let is_same = |index| {
+            read_chunk(&one, index, size)
+                .is_ok_and(|data| read_chunk(&other, index, size) == Ok(data))
+        };
+        shown[0] == shown[1] && (0..size.div_ceil(CHUNK_BYTES)).all(is_same)
+    }
+
     /// Returns a free name beside `place`, for the job's file `id`.
     pub(super) fn divert_name(&mut self, place: &Place, id: NodeId) -> Result<Place> {
+        let (beside, problem) = self.find_beside(place, id)?;
+        self.conflicts.report(problem);
+        Ok(beside)
+    }
+
+    /// The same for a file that is being written. It is no conflict until its content is known.
+    pub(super) fn divert_for_now(&mut self, place: &Place, id: NodeId) -> Result<Place> {
+        let (beside, problem) = self.find_beside(place, id)?;
+        self.conflicts
+            .undecided
+            .insert(id, (place.clone(), problem));
+        Ok(beside)
+    }
+
+    /// Ends the conflict of a finished file that was diverted for now, if home's file will do in its place.
+    pub(super) fn decide_conflict(&mut self, id: NodeId) {
+        let Some((to, _)) = self.conflicts.undecided.get(&id).cloned() else {
+            return;
+        };
+        let key = (to.clone(), id);
+        let (Some(from), Ok(Some(other))) = (
+            self.conflicts.diverted.get(&key).cloned(),
+            self.observe(&to),
+        ) else {
+            return;
+        };
+        let is_scratch = is_scratch_of_git(&self.path_at(&to));
+        let ended = match is_scratch || self.have_same_content([id, other]) {
+            false => return,
+            true if is_scratch || self.conflicts.rewritten.contains(&id) => {
+                self.drop_version(&from, &to)
+            }
+            true => self.make(&Change::Rename {
+                from,
+                to,
+                node: id,
+                replaced: None,
+                is_exchange: false,
+            }),
+        };
+        if ended.is_ok() {
+            self.conflicts.diverted.remove(&key);
+            self.conflicts.undecided.remove(&id);
+            self.conflicts.rewritten.remove(&id);
+        }
+    }
+
+    /// Removes the job's version of a file, and has the job see home's.
+    fn drop_version(&mut self, version: &Place, of: &Place) -> Result<()> {
+        self.begin_change(version.dir)?;
+        rustix::fs::unlinkat(
+            self.open_directory(version.dir)?,
+            version.name.as_bytes(),
+            AtFlags::empty(),
+        )?;
+        self.announce(version).and_then(|()| self.announce(of))
+    }
+
+    /// Returns that name, and the problem to report.
+    fn find_beside(&mut self, place: &Place, id: NodeId) -> Result<(Place, String)> {
         for name in conflict_names(place.name.as_bytes(), &self.host.clone()) {
             let beside = Place {
                 dir: place.dir,
@@ -149,18 +252,18 @@ impl Mirror {
             };
             if self.observe(&beside)?.is_none() {
                 let (path, own) = (self.path_at(place), self.path_at(&beside));
-                self.conflicts.report(format!(
+                let problem = format!(
                     "{} has been changed both at home and by the job: the job's version is {}",
                     path.display(),
                     own.display()
-                ));
+                );
                 self.conflicts
                     .diverted
                     .insert((place.clone(), id), beside.clone());
                 self.conflicts
                     .differing_places
                     .extend([place.clone(), beside.clone()]);
-                return Ok(beside);
+                return Ok((beside, problem));
             }
         }
         Err(Errno::EXIST)
@@ -202,7 +305,8 @@ impl Mirror {
             .and_then(|original| Status::of(original).ok())
             .map_or(0o600, |status| status.mode & 0o777);
         self.begin_change(place.dir)?;
-        let beside = self.divert_name(&place, id)?;
+        let beside = self.divert_for_now(&place, id)?;
+        self.conflicts.rewritten.insert(id);
         let dir = self.open_directory(beside.dir)?;
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let mode = Mode::from_raw_mode(mode.into());

@@ -1,8 +1,10 @@
 //! Reading files for a replica.
 
+use std::collections::VecDeque;
 use std::fs::File;
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use foldhash::{HashMap, HashSet};
 use nix::time::ClockId;
@@ -17,6 +19,8 @@ use crate::wire::Chunk;
 const OPEN_MAX: usize = 256;
 /// Most files that are held open at its request.
 const KEPT_MAX: usize = 16 << 10;
+/// For so long a file that home has just made or written is held.
+const FRESH_FOR: Duration = Duration::from_secs(3);
 
 /// Open files. A job goes on reading them when their names are gone.
 #[derive(Default)]
@@ -25,6 +29,9 @@ pub(super) struct Readers {
     recent: HashMap<NodeId, File>,
     /// Those whose names a job has removed.
     kept: HashMap<NodeId, File>,
+    /// Those that home has just made or written, with `O_PATH`. It is likely to replace them again, and a job may open
+    /// one before it hears of that.
+    fresh: VecDeque<(NodeId, Instant, OwnedFd)>,
     /// The private files that a call has waited for.
     demanded: HashSet<NodeId>,
 }
@@ -37,6 +44,12 @@ impl Readers {
     pub(super) fn close(&mut self, id: NodeId) {
         self.recent.remove(&id);
         self.kept.remove(&id);
+    }
+
+    /// Lets go of the files that are fresh no more.
+    pub(super) fn expire(&mut self) {
+        self.fresh
+            .retain(|(_, since, _)| since.elapsed() < FRESH_FOR);
     }
 }
 
@@ -101,6 +114,38 @@ impl Mirror {
         }
     }
 
+    /// Holds a file that home has just made or written. On NFS that would leave a name behind when it is removed.
+    pub(super) fn note_fresh(&mut self, id: NodeId) {
+        let is_file = self
+            .known(id)
+            .is_ok_and(|known| known.identity.kind == Kind::File);
+        let is_held = self
+            .readers
+            .fresh
+            .back()
+            .is_some_and(|(last, ..)| *last == id);
+        if is_file
+            && !is_held
+            && self.mount_of(id).is_ok_and(|mount| mount.is_local)
+            && let Ok(file) = self.locate(id)
+        {
+            let fresh = &mut self.readers.fresh;
+            fresh.drain(..fresh.len().saturating_sub(OPEN_MAX - 1));
+            fresh.push_back((id, Instant::now(), file));
+        }
+    }
+
+    /// Opens a regular file for reading, also a fresh one that has lost its names.
+    fn open_to_read(&mut self, id: NodeId) -> Result<File> {
+        self.open_file(id, OFlags::RDONLY).or_else(|failure| {
+            let held = self.readers.fresh.iter().find(|(other, ..)| *other == id);
+            let (.., file) = held
+                .filter(|_| matches!(failure, Errno::STALE | Errno::NOENT))
+                .ok_or(failure)?;
+            File::open(crate::by_proc(file)).map_err(errno)
+        })
+    }
+
     /// Returns chunk `index` of a file. The replica has to get the updates first: they name its version. A private file
     /// is refused until a call has waited for a part of it.
     pub(crate) fn fetch(&mut self, id: NodeId, index: u64, is_awaited: bool) -> Result<Chunk> {
@@ -116,7 +161,7 @@ impl Mirror {
         ) {
             (Some(file), _) => (file, true, true),
             (None, Some(file)) => (file, false, true),
-            (None, None) => (self.open_file(id, OFlags::RDONLY)?, false, false),
+            (None, None) => (self.open_to_read(id)?, false, false),
         };
         let read = self.read_from(id, &file, index);
         let is_large = self
@@ -158,9 +203,7 @@ impl Mirror {
         let mut former = std::mem::take(&mut self.readers.recent);
         for id in open.iter().copied().take(KEPT_MAX) {
             // After a failure the job gets an error if it reads the file when that is gone.
-            let file = former
-                .remove(&id)
-                .or_else(|| self.open_file(id, OFlags::RDONLY).ok());
+            let file = former.remove(&id).or_else(|| self.open_to_read(id).ok());
             self.readers.recent.extend(file.map(|file| (id, file)));
         }
     }

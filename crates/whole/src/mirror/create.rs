@@ -36,6 +36,7 @@ impl Mirror {
                 self.merge(place, id)?;
                 return self.lock_directory(new);
             }
+            Some(_) if kind == Kind::File => self.divert_for_now(place, id)?,
             Some(_) => self.divert_name(place, id)?,
             None => place.clone(),
         };

@@ -18,12 +18,15 @@ pub(super) struct Failures {
     blocked: HashSet<Place>,
     /// The files that home has got since the first failure.
     later: HashSet<NodeId>,
+    /// A file whose fsync has failed after it has returned.
+    broken_promise: Option<NodeId>,
 }
 
 /// Why a change is left out.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Obstacle {
-    /// It is about a damaged file, which must not replace a sound one, or look finished.
+    /// It is about a damaged file, which must not replace a sound one, or look finished. Or it follows a broken
+    /// promise.
     Damage,
     /// It would destroy something, or needs a name that such a change would have freed.
     Caution,
@@ -49,7 +52,7 @@ fn verb(change: &Change) -> &'static str {
         Change::Rename { .. } => "rename",
         Change::Mode { .. } | Change::Xattr { .. } => "change the attributes of",
         Change::Times { .. } => "set the times of",
-        Change::Sync(_) => "sync",
+        Change::Sync(_) | Change::PromisedSync(_) => "sync",
         _ => "write",
     }
 }
@@ -60,6 +63,15 @@ impl Mirror {
         self.failures.has_any
     }
 
+    /// Says why the container has to end as if it had crashed in an fsync.
+    pub(crate) fn broken_promise(&self) -> Option<String> {
+        let path = self.path(self.failures.broken_promise?);
+        Some(format!(
+            "the job has gone on after an fsync of {}, which this machine then could not write",
+            path.display()
+        ))
+    }
+
     /// Returns what keeps a change from being made, after an earlier one has failed.
     pub(super) fn must_wait(&self, change: &Change) -> Option<Obstacle> {
         let Failures {
@@ -67,13 +79,15 @@ impl Mirror {
             damaged,
             blocked,
             later,
+            broken_promise,
         } = &self.failures;
         let (id, places) = (change.subject().filter(|_| *has_any)?, change.places());
         let size = self.known(id).map(|known| known.stamp.size);
         // The job gives up a file of its own that it could not complete.
         let is_given_up =
             matches!(change, Change::Remove { .. }) && id >= NodeId::FIRST_OF_HOST && size.is_ok();
-        if damaged.contains(&id) && !is_given_up
+        if broken_promise.is_some()
+            || damaged.contains(&id) && !is_given_up
             || places.iter().any(|place| damaged.contains(&place.dir))
         {
             return Some(Obstacle::Damage);
@@ -158,6 +172,9 @@ impl Mirror {
                     .push(Update::Spared(file.node, status.stamp.mtime));
             }
             self.finish_file(file.node);
+        }
+        if let Change::PromisedSync(_) = change {
+            self.failures.broken_promise = Some(id);
         }
         self.failures.has_any = true;
         self.conflicts.differing.insert(id);

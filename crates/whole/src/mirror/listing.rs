@@ -71,9 +71,16 @@ impl Mirror {
             listing.is_complete,
             ENTRIES_PER_MISS * (1 + listing.misses as usize),
         );
-        // The listing has crossed the request, or has come before the replica knew its directory.
+        // The listing has crossed the request, has come before the replica knew its directory, or proves nothing.
         if is_complete {
-            return self.announce(place);
+            let is_listed = self.entry(place).flatten().is_some();
+            self.announce(place)?;
+            if !is_listed && self.entry(place).flatten().is_some() {
+                let names = self.read_names(place.dir, usize::MAX)?.unwrap_or_default();
+                self.updates
+                    .extend((!names.contains(&place.name)).then(|| Update::Hidden(place.clone())));
+            }
+            return Ok(());
         }
         match self.list(place.dir, entries_max) {
             Ok(Some(_)) => Ok(()),

@@ -100,6 +100,8 @@ impl Mirror {
             return self.open_listing(id).map(File::from);
         }
         let accesses = match (lock.family, lock.level) {
+            // NFS grants an exclusive lock only to a writer, flock(2).
+            (Family::Flock, _) if !self.mount_of(id)?.is_local => [OFlags::RDWR, OFlags::RDONLY],
             (Family::Flock, _) => [OFlags::RDONLY, OFlags::WRONLY],
             (Family::Record, Level::Exclusive) => [OFlags::RDWR, OFlags::WRONLY],
             (Family::Record, _) => [OFlags::RDWR, OFlags::RDONLY],

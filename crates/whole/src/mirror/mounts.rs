@@ -20,6 +20,10 @@ use crate::view::{SHARED_MEMORY, is_of_container};
 
 /// Most mounts that a container gets, the shallowest first.
 const MOUNTS_MAX: usize = 4096;
+/// The beginnings of the types of file systems that ignore case, or make names up when they are asked for them.
+const HIDING: [&str; 10] = [
+    "autofs", "fuse", "vfat", "exfat", "ntfs", "cifs", "smb", "9p", "virtiofs", "afs",
+];
 /// `STATX_MNT_ID_UNIQUE`, since Linux 6.8.
 const UNIQUE_ID: StatxFlags = StatxFlags::from_bits_retain(0x4000);
 
@@ -100,6 +104,8 @@ impl Mount {
             volume: Volume {
                 rules,
                 is_in_memory,
+                has_unlisted_names: HIDING.iter().any(|start| kind.starts_with(start))
+                    && kind != "fuse.sshfs",
                 // Others lack a true ctime, and on tmpfs a write through a mapping need not set it.
                 has_true_versions: !is_in_memory
                     && (rules != Rules::Unknown || matches!(kind, "squashfs" | "erofs")),

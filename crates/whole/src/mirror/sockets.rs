@@ -1,4 +1,4 @@
-//! The files of Unix sockets.
+//! The files of Unix sockets and of named pipes.
 
 use std::os::fd::OwnedFd;
 
@@ -16,6 +16,14 @@ impl Mirror {
         match self.restat(id)?.identity.kind {
             Kind::Socket => self.check_writable(id).and_then(|()| self.locate(id)),
             _ => Err(Errno::CONNREFUSED),
+        }
+    }
+
+    /// Opens a named pipe with `O_PATH`. Reading it changes it, too.
+    pub(crate) fn open_fifo(&mut self, id: NodeId) -> Result<OwnedFd> {
+        match self.restat(id)?.identity.kind {
+            Kind::Fifo if !self.denied(id).writing => self.locate(id),
+            _ => Err(Errno::ACCESS),
         }
     }
 

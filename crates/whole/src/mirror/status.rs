@@ -219,6 +219,7 @@ impl Mirror {
         // A directory is lent only where that is needed: git trusts the repositories that seem to be the user's.
         let is_lent = access & WRITE != 0 && kind != Kind::Symlink
             || lends == Lends::Everything
+            || self.of_ssh.contains(&status.identity.inode())
             || lends == Lends::Files && kind != Kind::Directory;
         let ownership = match () {
             () if self.rights.owns(status) => Ownership::Own,

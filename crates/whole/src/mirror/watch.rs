@@ -43,8 +43,8 @@ pub(super) struct Watches {
 struct Events {
     places: Vec<Place>,
     files: HashSet<NodeId>,
-    /// The names whose files have been closed after writing.
-    closed: HashSet<Place>,
+    /// All that has happened to each of those names.
+    masks: HashMap<Place, ReadFlags>,
     unmounted: HashSet<NodeId>,
     has_overflown: bool,
 }
@@ -91,7 +91,7 @@ impl Watches {
     }
 
     fn read(&self) -> Events {
-        let (mut all, mut seen) = (Events::default(), HashSet::default());
+        let mut all = Events::default();
         let Some(inotify) = &self.inotify else {
             return all;
         };
@@ -108,14 +108,16 @@ impl Watches {
                 all.files.insert(id);
                 all.unmounted
                     .extend(event.events().contains(ReadFlags::UNMOUNT).then_some(id));
-                let place = name.clone().map(|name| Place { dir: id, name });
-                all.closed.extend(
-                    place
-                        .clone()
-                        .filter(|_| event.events().contains(ReadFlags::CLOSE_WRITE)),
-                );
-                all.places
-                    .extend(place.filter(|place| seen.insert(place.clone())));
+                if let Some(name) = name.clone() {
+                    let mask =
+                        all.masks
+                            .entry(Place { dir: id, name })
+                            .or_insert_with_key(|place| {
+                                all.places.push(place.clone());
+                                ReadFlags::empty()
+                            });
+                    *mask |= event.events();
+                }
             }
         }
         all
@@ -191,7 +193,7 @@ impl Mirror {
         let Events {
             mut places,
             files,
-            closed,
+            masks,
             unmounted,
             has_overflown,
         } = self.watches.read();
@@ -217,8 +219,13 @@ impl Mirror {
             places.retain(|place| self.observe(place).is_err());
         }
         files.into_iter().for_each(|id| _ = self.restat(id));
-        let closed = Vec::from_iter(closed.iter().filter_map(|place| self.entry(place)?));
+        let closed = masks
+            .iter()
+            .filter(|(_, mask)| mask.contains(ReadFlags::CLOSE_WRITE));
+        let closed = Vec::from_iter(closed.filter_map(|(place, _)| self.entry(place)?));
+        self.findings.masks.extend(masks);
         for id in closed.into_iter().filter(|id| !closed_here.contains(id)) {
+            self.find_closed(id);
             // The stamp need not show what that process has written: it may be taken for the job's write.
             if self.unfinished.has_writer(id) || self.doubts.contains_key(&id) {
                 let _ = self.renew(id);
@@ -249,6 +256,7 @@ impl Mirror {
 
     /// The same for what other machines have changed, too.
     pub(crate) fn patrol(&mut self) {
+        self.readers.expire();
         self.catch_up_fully();
         self.relist(Vec::from_iter(self.watches.remote.iter().copied()));
         self.announce_mounts();

@@ -44,3 +44,9 @@ pub(super) fn consume(mut file: &File, bytes: usize) {
         );
     }
 }
+
+/// Whether the pipe of a `reader` has bytes or a writer.
+pub(crate) fn has_writer(reader: &File) -> bool {
+    let peeked = |(_copy, writer)| tee(reader, writer, 1, SpliceFFlags::SPLICE_F_NONBLOCK);
+    !matches!(std::io::pipe().map(peeked), Ok(Ok(0)))
+}

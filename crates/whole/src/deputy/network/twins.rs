@@ -316,12 +316,21 @@ pub(in crate::deputy) fn serve(deputy: &Arc<Deputy>) {
                 table.accepted += 1;
                 let number = table.accepted;
                 drop(table);
+                let mut state = lock(&deputy.state);
+                if state.silence.is_some() {
+                    state.connecting -= 1;
+                    // It is reset, so that the peer can do without the job.
+                    let _ = connection.set_linger(Some(std::time::Duration::ZERO));
+                    continue;
+                }
+                drop(state);
                 let address =
                     |address: io::Result<socket2::SockAddr>| address.ok()?.as_socket().map(on_wire);
                 let ends = address(connection.peer_addr()).zip(address(connection.local_addr()));
                 let news = ToHost::Network(News::Accepted { twin, number, ends });
                 deputy.with_mirror(Mirror::catch_up);
                 super::relay(deputy, StreamId::Incoming(number), connection, &news);
+                deputy.host.send(&ToHost::Ping);
             } else {
                 drop(table);
                 // Connections or descriptors are short, and the peer waits in the queue.

@@ -1,4 +1,4 @@
-//! The streams that relay the stand-ins of connections.
+//! The streams that relay the stand-ins of connections, and named pipes.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -19,24 +19,26 @@ pub(in crate::host) struct Connections {
     streams: Mutex<HashMap<StreamId, Arc<Stream>>>,
 }
 
-#[derive(Clone)]
 struct ConnectionSide {
     files: Arc<Files>,
-    id: StreamId,
     /// Whether the peer is a process at home, which can look at the job's files.
     is_local: bool,
 }
 
 impl Side for ConnectionSide {
-    fn send(&self, flow: Flow) {
-        self.files.home.send(&ToHome::Stream(self.id, flow));
+    fn send(&self, id: StreamId, flow: Flow) {
+        self.files.home.send(&ToHome::Stream(id, flow));
+    }
+
+    fn note_unpassed(&self) {
+        self.files.home.send(&ToHome::Unpassed);
     }
 
     fn mark(&self) -> Seq {
         if self.is_local {
             self.files.barrier()
         } else {
-            0
+            self.files.promised()
         }
     }
 
@@ -55,31 +57,45 @@ impl Connections {
 
     /// Relays a connection that home has made. `false`: it has no stand-in, and home resets it.
     pub(super) fn relay(&self, id: StreamId, stand_in: io::Result<Socket>, is_local: bool) -> bool {
-        let side = ConnectionSide {
-            files: Arc::clone(&self.files),
+        self.start(
             id,
+            stand_in.map(OwnedFd::from),
+            Channel::Connection,
             is_local,
-        };
-        let start = |socket| {
-            Stream::start(
-                OwnedFd::from(socket).into(),
-                Channel::Connection,
-                End::Host,
-                side.clone(),
-            )
-        };
-        let Ok(stream) = stand_in.and_then(start) else {
-            stream::refuse(&side);
-            return false;
-        };
-        let mut streams = lock(&self.streams);
-        streams.retain(|_, stream| !stream.has_ended());
-        streams.insert(id, stream);
-        true
+        )
+        .is_some()
     }
 
+    /// The same for any `channel`.
+    pub(in crate::host) fn start(
+        &self,
+        id: StreamId,
+        file: io::Result<OwnedFd>,
+        channel: Channel,
+        is_local: bool,
+    ) -> Option<Arc<Stream>> {
+        let side = Arc::new(ConnectionSide {
+            files: Arc::clone(&self.files),
+            is_local,
+        });
+        let stream = file.and_then(|file| {
+            Stream::start(
+                id,
+                file.into(),
+                (channel, End::StandIn),
+                Arc::clone(&side) as _,
+            )
+        });
+        let stream = stream.inspect_err(|_| stream::refuse(&*side, id)).ok()?;
+        let mut streams = lock(&self.streams);
+        streams.retain(|_, stream| !stream.has_ended());
+        streams.insert(id, Arc::clone(&stream));
+        Some(stream)
+    }
+
+    /// Returns the stream that takes in the steps with this `id`.
     pub(in crate::host) fn get(&self, id: StreamId) -> Option<Arc<Stream>> {
-        lock(&self.streams).get(&id).cloned()
+        lock(&self.streams).get(&id.carrier()).cloned()
     }
 
     /// Returns those that have not ended.

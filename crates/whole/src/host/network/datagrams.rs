@@ -152,7 +152,11 @@ impl Network {
                 .filter(|_| self.files.home.queued_bytes() < QUEUED_BYTES_MAX)
             {
                 let sees_files = table.addresses.is_local(to.ip()) && to.port() != NAME_SERVER_PORT;
-                let after = if sees_files { self.files.barrier() } else { 0 };
+                let after = if sees_files {
+                    self.files.barrier()
+                } else {
+                    self.files.promised()
+                };
                 self.tell(Notice::Datagram {
                     twin,
                     to,

@@ -1,4 +1,5 @@
-//! The container's loopback: home's addresses, and a route by which all others are local, too. rtnetlink(7).
+//! The container's interfaces: one with home's addresses, and a loopback on which all others are local, too.
+//! rtnetlink(7).
 
 use std::io::{self, Read};
 use std::net::IpAddr;
@@ -12,12 +13,23 @@ use crate::sockets::Addresses;
 /// Packets to other machines have this hop limit, by which a [filter](super::filters) knows them.
 pub(super) const FOREIGN_HOPS: u8 = 173;
 const LOOPBACK: [u8; 4] = 1u32.to_ne_bytes();
+/// The index of the interface that has home's addresses. No packet leaves by it, but some programs ignore the loopback.
+const OUTER: [u8; 4] = 2u32.to_ne_bytes();
+/// The kinds that it may have, each of which a kernel may lack.
+const OUTER_KINDS: [&[u8]; 2] = [b"dummy", b"bridge"];
 const RTAX_HOPLIMIT: u16 = 10;
 const HEADER_BYTES: usize = size_of::<libc::nlmsghdr>();
 
 fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     let length = 4 + value.len() as u16;
-    [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), value].concat()
+    let padding = &[0; 3][..value.len().wrapping_neg() % 4];
+    [
+        &length.to_ne_bytes()[..],
+        &kind.to_ne_bytes(),
+        value,
+        padding,
+    ]
+    .concat()
 }
 
 fn family_and_octets(address: IpAddr) -> (u8, Vec<u8>) {
@@ -28,7 +40,7 @@ fn family_and_octets(address: IpAddr) -> (u8, Vec<u8>) {
 }
 
 fn request(factory: &Factory, kind: u16, parts: &[&[u8]]) -> io::Result<()> {
-    let creates = [libc::RTM_NEWADDR, libc::RTM_NEWROUTE].contains(&kind);
+    let creates = [libc::RTM_NEWLINK, libc::RTM_NEWADDR, libc::RTM_NEWROUTE].contains(&kind);
     let flags =
         libc::NLM_F_REQUEST | libc::NLM_F_ACK | if creates { libc::NLM_F_CREATE } else { 0 };
     let body = parts.concat();
@@ -54,6 +66,17 @@ pub(super) fn bring_up(factory: &Factory) -> io::Result<()> {
     let up = (libc::IFF_UP as u32).to_ne_bytes();
     // Otherwise the datagrams of one send with `UDP_SEGMENT` would be captured as one.
     let segments = attribute(libc::IFLA_GSO_MAX_SEGS, &1u32.to_ne_bytes());
+    let name = attribute(libc::IFLA_IFNAME, b"eth0\0");
+    // Without one the loopback gets the addresses.
+    OUTER_KINDS.into_iter().any(|kind| {
+        let kind = attribute(libc::IFLA_LINKINFO, &attribute(libc::IFLA_INFO_KIND, kind));
+        request(
+            factory,
+            libc::RTM_NEWLINK,
+            &[&[0; 4], &OUTER, &up, &up, &name, &kind],
+        )
+        .is_ok()
+    });
     request(
         factory,
         libc::RTM_NEWLINK,
@@ -69,11 +92,10 @@ fn change_address(factory: &Factory, kind: u16, address: IpAddr) -> io::Result<(
         libc::IFA_F_NODAD as u8,
         libc::RT_SCOPE_UNIVERSE,
     ];
-    request(
-        factory,
-        kind,
-        &[&header, &LOOPBACK, &attribute(libc::IFA_LOCAL, &octets)],
-    )
+    let local = attribute(libc::IFA_LOCAL, &octets);
+    let change = |interface: [u8; 4]| request(factory, kind, &[&header, &interface, &local]);
+    // An IPv6 address on an interface without a carrier cannot be used.
+    change(if address.is_ipv4() { OUTER } else { LOOPBACK }).or_else(|_| change(LOOPBACK))
 }
 
 /// Changes the default route of the family of this `source` address.

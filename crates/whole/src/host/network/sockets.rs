@@ -76,6 +76,7 @@ pub(super) fn kind(socket: &Socket) -> Option<Kind> {
     match socket.protocol().ok()? {
         _ if domain == Domain::UNIX && kind == Type::STREAM => Some(Kind::Stream),
         _ if domain == Domain::UNIX && kind == Type::SEQPACKET => Some(Kind::Packets),
+        _ if domain == Domain::UNIX && kind == Type::DGRAM => Some(Kind::Datagram),
         Some(Protocol::TCP) if is_internet && kind == Type::STREAM => Some(Kind::Stream),
         Some(Protocol::UDP) if is_internet && kind == Type::DGRAM => Some(Kind::Datagram),
         _ => None,

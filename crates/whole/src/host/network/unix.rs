@@ -79,7 +79,16 @@ impl Network {
         }
         // The twin of a listener that has just been closed would accept.
         self.catch_up();
-        let (blocks, socket) = (!socket.nonblocking()?, Arc::new(socket));
+        let blocks = !socket.nonblocking()?;
+        // A socket for datagrams never hears that its peer is closed, so one for packets takes its place.
+        let (socket, inner) = match kind {
+            Kind::Datagram => (
+                self.factory.make(Domain::UNIX, Type::SEQPACKET, 0)?,
+                Kind::Packets,
+            ),
+            _ => (socket, kind),
+        };
+        let socket = Arc::new(socket);
         loop {
             let (network, of_job) = (Arc::clone(self), Arc::clone(&socket));
             let question = Question::Connect {
@@ -91,7 +100,7 @@ impl Network {
                 answer?;
                 let is_relayed = network.connections.relay(
                     StreamId::Outgoing(ticket),
-                    network.pair_with(&of_job, kind),
+                    network.pair_with(&of_job, inner),
                     true,
                 );
                 is_relayed.then_some(()).ok_or(libc::ENOBUFS)
@@ -99,6 +108,11 @@ impl Network {
             // No signal may come between the connection and its answer, so this waits even for a thread that has gone.
             match answer.recv().unwrap_or(Err(libc::EIO)) {
                 Ok(()) => {
+                    if inner != kind {
+                        socket
+                            .set_nonblocking(!blocks)
+                            .and_then(|()| call.replace(&*socket))?;
+                    }
                     call.commit();
                     return Ok(Verdict::Done);
                 }
