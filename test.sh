@@ -37,7 +37,8 @@ needed='gcc:gcc nm:binutils gcc:libc6-dev git:git make:make python3:python3 perl
         sshd:openssh-server ssh:openssh-client sshfs:sshfs sqlite3:sqlite3 strace:strace systemd-analyze:systemd
         ninja:ninja-build node:nodejs python3:python3-psutil go:golang-go python3:python3-numpy python3:libopenblas0-pthread
         bash:bash-completion time:time setfacl:acl script:bsdutils'
-[ -z "$minutes" ] || needed="$needed qemu-system-x86_64:qemu-system-x86 cpio:cpio c++:g++ musl-gcc:musl-tools"
+[ -z "$minutes" ] || needed="$needed qemu-system-x86_64:qemu-system-x86 cpio:cpio c++:g++
+        musl-gcc:musl-tools ccache:ccache"
 
 is_missing() {
     case $2 in

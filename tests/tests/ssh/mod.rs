@@ -9,6 +9,7 @@ mod lists;
 mod outages;
 mod site;
 mod whole;
+mod whole_beside;
 mod whole_outages;
 
 use std::io::{BufRead, BufReader, Write};

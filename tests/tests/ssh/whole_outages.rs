@@ -14,7 +14,7 @@ const WORKS: &str = "perl -e 'opendir D, q(.); readdir D; $SIG{USR1} = sub { $go
 
 /// Starts mosexec with these `words`, and waits until its command has said that it has begun. The files `NAME` and `NAME.pid` have its
 /// standard error and its pid.
-fn start(site: &Site, name: &str, words: &str) -> Child {
+pub(super) fn start(site: &Site, name: &str, words: &str) -> Child {
     let script =
         format!("echo $$ > {name}.pid; exec env --default-signal {WHOLE} {words} > {name} 2>&1");
     let job = site.spawn(1, &script);

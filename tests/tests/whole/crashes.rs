@@ -142,7 +142,8 @@ const FILLED: &str = r#"head -c 3000000 /dev/urandom > given; mkdir small
 cat > filled <<'END'
 mount -t tmpfs -o size=4m none small; cd small
 behind() {
-    rm -f ../begun ../go; $W sh -c "touch ../begun; until [ -e ../go ]; do sleep 0.02; done; $1" 2> ../said &
+    rm -f ../begun ../go; : > filler
+    $W sh -c "touch ../begun; until [ -e ../go ]; do sleep 0.02; done; $1" 2> ../said &
     until [ -e ../begun ]; do sleep 0.02; done; cat ../given ../given 2> /dev/null > filler; touch ../go; wait $!
     echo $?
 }
@@ -282,6 +283,21 @@ END
         W=$W unshare -rm sh script"#,
     );
     assert_eq!(said, "1\nfetched\n");
+}
+
+/// The job's line goes to a terminal, which waits for no other change.
+#[test]
+fn nobody_hears_of_an_fsync_in_a_private_directory_before_home_has_made_it() {
+    let said = run(
+        r#"$W true; prlimit --fsize=1000000 --pid $(mosctl containers | awk 'NR == 2 { print $2 }')
+        echo 'mkdir -m 700 $1; dd if=/dev/zero of=$1/file bs=$1 count=1 conv=fsync status=none; echo synced' > job
+        script -qec "$W -q sh job 1k" /dev/null | grep -c synced
+        script -qc "$W -q sh job 2M; echo status \$?" /dev/null > said; grep -c 'status 137' said
+        grep -c synced said; grep -c 'fsync of .*2M/file' said
+        await 'ls .local/state/homenode/unsent 2> /dev/null | grep -qv draft'; $W --fetch 2> /dev/null
+        stat -c %s */file*"#,
+    );
+    assert_eq!(said.stdout, "1\n1\n0\n1\n1024\n2097152\n", "{said:?}");
 }
 
 /// A limit of the deputy refuses the write.

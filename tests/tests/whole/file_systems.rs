@@ -8,7 +8,7 @@ pub(super) const HOMES: &str = "WHOLE_TESTS_IN";
 /// Each test gets another `/tmp`, but keeps this.
 const MOUNTED: &str = "/mnt";
 
-/// Runs `script`, which mounts a file system at `$1`, and then each test whose name begins with none of `left_out`.
+/// Runs `script`, which mounts a file system at `$1`, and then each test of whole jobs that is not `left_out`.
 fn campaign(script: &str, left_out: &[&str]) {
     let kinds = std::fs::read_to_string("/proc/filesystems").expect("the kernel's file systems");
     if !nix::unistd::geteuid().is_root() {
@@ -34,7 +34,8 @@ fn campaign(script: &str, left_out: &[&str]) {
     let listed = String::from_utf8_lossy(&listed);
     let is_wanted = |name: &&str| {
         let mut left_out = left_out.iter().chain(&["file_systems::"]);
-        !left_out.any(|start| name.starts_with(start))
+        let own = name.strip_prefix("whole::");
+        own.is_some_and(|name| !left_out.any(|start| name.starts_with(start)))
     };
     let fails = |name: &&str| {
         let mut test = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("runner/isolated"));
@@ -51,7 +52,11 @@ fn campaign(script: &str, left_out: &[&str]) {
 fn campaign_on_an_overlay() {
     campaign(
         "mkdir lower upper work; mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work none $1",
-        &[],
+        // These rename a directory while the deputy is stopped. On an overlay home has to be asked first.
+        &[
+            "crashes::a_runtime_that_is_slow_after_its_kill",
+            "crashes::what_a_killed_deputy_has_not_got",
+        ],
     );
 }
 
@@ -68,6 +73,25 @@ fn campaign_on_sshfs() {
     campaign(
         r"mkdir server; printf '#!/bin/sh\nexec /usr/lib/openssh/sftp-server\n' > sftp; chmod +x sftp
         sshfs -o ssh_command=$PWD/sftp,allow_other here:$PWD/server $1",
-        &[],
+        &[
+            // sshfs has no sockets and no named pipes.
+            "beside::",
+            "confined::a_job_has_only_the_connections",
+            "crashes::what_a_full_disk_has_refused_outlasts",
+            "network::a_slow_peer",
+            "network::unix_sockets_lead",
+            "versions::each_write_through_a_mapping",
+            "watchers::a_daemon_hears",
+            // It has no extended attributes, and shows the links of a file as different files.
+            "files::links_modes_holes",
+            "lock_names::a_name_has_one_holder",
+            "lock_names::equal_versions",
+            "looks::access_control_lists",
+            "versions::an_edit_by_another_link",
+            // Its times are whole seconds, so the native run of make goes wrong.
+            "files::a_build_is_right",
+            // Home holds its new files open only on local file systems.
+            "watchers::a_file_that_is_saved_twice",
+        ],
     );
 }

@@ -30,7 +30,9 @@ fn a_container_gets_nothing_of_its_member() {
     let said = cluster.node(1).script(
         r#"cat > job <<'END'
 awk '$2 != "/" && $3 == "fuse.homenode" { next } $2 !~ "^/(sys|dev/(null|zero|full|random|urandom|tty)$)" { print $2, $3 } $2 ~ "^/sys" && $4 !~ /^ro/' /proc/self/mounts
-cat /proc/[0-9]*/comm | sort | grep -vx 'sh\|cat\|sort\|grep'; ls /sys/class/net; ls -A /dev | xargs; ls /proc/self/fd | xargs
+cat /proc/[0-9]*/comm | sort | grep -vx 'sh\|cat\|sort\|grep'
+ls /sys/class/net /sys/class/net/*/device 2> /dev/null | grep -vx "eth0\|/sys/class/net:"; ls -A /dev | xargs
+ls /proc/self/fd | xargs
 for file in /proc/1/{exe,environ,mem,fd/0,root/} /proc/$PPID/{exe,environ,fd/0}; do (: < $file) 2> /dev/null && echo $file; done
 umount -l /dev 2> /dev/null || mount -o remount,rw /sys 2> /dev/null || echo sealed
 END
@@ -39,7 +41,7 @@ END
     assert_eq!(
         said.ok(),
         "/ fuse.homenode\n/proc proc\n/dev tmpfs\n/dev/pts devpts\n/dev/shm tmpfs\n/dev/shm overlay\nhomenode-init\nhomenode-leader\nlo\n\
-         fd full null ptmx pts random shm stderr stdin stdout tty urandom zero\n0 1 2 3\nsealed\n"
+         fd full log null ptmx pts random shm stderr stdin stdout tty urandom zero\n0 1 2 3\nsealed\n"
     );
 }
 

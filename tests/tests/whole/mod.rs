@@ -1,5 +1,6 @@
 //! `mosexec --whole`. `guests.rs` has the guest programs under it, and `ssh/whole.rs` real logins.
 
+mod beside;
 mod confined;
 mod crashes;
 mod file_systems;
@@ -7,6 +8,7 @@ mod files;
 mod hosts;
 mod inheritance;
 mod lingering;
+mod lock_names;
 mod locks;
 mod looks;
 mod mounts;
@@ -14,6 +16,7 @@ mod network;
 mod secrets;
 mod terminal;
 mod versions;
+mod watchers;
 
 use std::process::{Command, Stdio};
 
