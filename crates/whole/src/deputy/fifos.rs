@@ -35,7 +35,7 @@ impl Fifos {
     /// for which that writer would have waited natively.
     pub(super) fn leave(&mut self, node: NodeId) {
         self.awaited.remove(&node);
-        if self.held.len() > HELD_MAX || !self.held.get(&node).is_some_and(peek::has_writer) {
+        if !self.held.get(&node).is_some_and(peek::has_writer) {
             self.held.remove(&node);
         }
     }
@@ -119,8 +119,9 @@ fn relay(deputy: &Arc<Deputy>, ticket: Ticket, (node, reads): (NodeId, bool), fi
     let mut state = lock(&deputy.state);
     let fifos = &mut state.fifos;
     fifos.awaited.remove(&node);
+    let is_held = reads && fifos.held.len() < HELD_MAX;
     fifos.held.extend(
-        reads
+        is_held
             .then(|| file.try_clone().ok())
             .flatten()
             .map(|reader| (node, reader)),
