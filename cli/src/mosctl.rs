@@ -147,9 +147,6 @@ fn revoke(cli: &Cli, daemon: Client, name: &str, with_admitted: bool) -> anyhow:
             "These nodes have joined through {name}, and stay members: {}. To revoke them, too: mosctl revoke --with-admitted {name}",
             revoked.kept.join(", ")
         ),
-        _ if with_admitted => {
-            bail!("only {name} is revoked: the daemon that runs is of an earlier release")
-        }
         _ => {}
     }
     Ok(())

@@ -215,7 +215,7 @@ pub(crate) fn time(seconds: f64) -> String {
 /// The process is in no job that this user may see.
 pub fn explain(pid: i32) -> anyhow::Result<String> {
     let pid = node::api::relay::command_of(pid).unwrap_or(pid);
-    // The job of an earlier release does not know this request.
+    // If the job cannot examine the process now, its listing has the last reason.
     let _ = Client::of_process(pid)?.within(JOB_TIMEOUT).examine(pid);
     let listing = Client::of_process(pid)?.within(JOB_TIMEOUT).list()?;
     let rows = rows(listing, &mut Names::default());

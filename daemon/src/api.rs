@@ -252,8 +252,7 @@ fn start(
     mut setup: protocol::messages::supervisor_setup::RuntimeSetup,
     user: u32,
 ) -> anyhow::Result<protocol::Receiver> {
-    // The first release refuses fields that it does not know.
-    (setup.user, setup.storage) = ((setup.version != 0).then_some(user), Default::default());
+    (setup.user, setup.storage) = (Some(user), Default::default());
     setup.hosting = None;
     let address = match &daemon.purpose {
         Purpose::SshHome(hosts) => hosts.route(node).direct,
@@ -428,12 +427,6 @@ fn invite(daemon: &Daemon, seconds: u64, host_only: bool) -> anyhow::Result<Repl
         "an invitation is good for 1 second to {} days",
         INVITATION_MAX.as_secs() / (24 * 3600)
     );
-    if host_only && let Some(older) = status(daemon)?.nodes.iter().find(|node| !node.signs) {
-        bail!(
-            "node {} is of an earlier release, and would take a host-only node for a full member: upgrade or revoke it first",
-            older.name
-        );
-    }
     let token = lock(&daemon.invitations).invite(valid, host_only, Instant::now())?;
     Ok(Reply::Invitation(token.to_string()))
 }

@@ -204,7 +204,7 @@ pub(crate) struct Args {
     /// Turn off read-ahead and file caching on hosts: forward every file call home
     #[arg(long, help_heading = TUNING, hide_short_help = true)]
     pub(crate) no_read_ahead: bool,
-    /// Where path lookups are cached: host, or off (compilers and all mean host)
+    /// Where path lookups are cached: host, or off
     #[arg(long, value_name = "WHERE", default_value = "host", value_parser = is_host, action = clap::ArgAction::Set)]
     #[arg(help_heading = TUNING, hide_short_help = true)]
     pub(crate) path_cache: bool,
@@ -544,7 +544,7 @@ fn warning(word: &str) -> Result<Signal, String> {
 fn is_host(word: &str) -> Result<bool, String> {
     match word.to_lowercase().as_str() {
         "off" => Ok(false),
-        "host" | "compilers" | "all" => Ok(true),
-        _ => Err("expected off, host, compilers or all".to_owned()),
+        "host" => Ok(true),
+        _ => Err("expected host or off".to_owned()),
     }
 }

@@ -16,8 +16,6 @@ use crate::load_gossip::Aged;
 /// path takes that can have IPv6: a VPN leaves less than an Ethernet frame, and what is too long for
 /// a path may vanish without notice.
 pub const DATAGRAM_BYTES_MAX: usize = 1180;
-/// Largest datagram that is read: earlier versions send longer ones.
-const READ_BYTES_MAX: usize = 1400;
 
 /// Most memory that decoding one value may allocate, in bytes.
 const DECODED_BYTES_MAX: usize = 16 * DATAGRAM_BYTES_MAX;
@@ -84,7 +82,7 @@ pub fn membership(message: &[u8]) -> Result<Vec<u8>, WireError> {
     Ok(datagram)
 }
 
-/// A datagram that measures the round-trip time. Earlier releases ignore it.
+/// A datagram that measures the round-trip time.
 pub fn echo_request(token: u64) -> Vec<u8> {
     [head(KIND_ECHO_REQUEST), token.to_le_bytes().into()].concat()
 }
@@ -117,7 +115,7 @@ pub fn datagram(bytes: &[u8]) -> Result<Datagram<'_>, WireError> {
     let Some((&[low, high, kind], mut body)) = bytes.split_first_chunk() else {
         return Err(WireError::Malformed("datagram: too short"));
     };
-    if bytes.len() > READ_BYTES_MAX {
+    if bytes.len() > DATAGRAM_BYTES_MAX {
         return Err(WireError::Malformed("datagram: too long"));
     }
     let theirs = u16::from_le_bytes([low, high]);

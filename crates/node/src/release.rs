@@ -4,9 +4,6 @@ use cluster::load::JOBS_VERSION;
 
 use crate::api::daemon::{Node, Status};
 
-/// Version of jobs that do not tell it: that of the first release.
-const FIRST: u16 = 2;
-
 /// Beginning of a daemon's answer to a request that its release does not have.
 pub const NOT_UNDERSTOOD: &str = "the request is not understood";
 
@@ -24,7 +21,6 @@ pub(crate) fn explained(answer: String) -> anyhow::Error {
 /// `None`: the versions are the same.
 #[must_use]
 pub fn difference(home: (&str, u16), host: (&str, u16)) -> Option<String> {
-    let home = (home.0, home.1.max(FIRST));
     let (older, newer, then) = match home.1.cmp(&host.1) {
         std::cmp::Ordering::Equal => return None,
         // The daemon may have been upgraded while the job ran.
@@ -58,6 +54,8 @@ pub fn other(status: &Status, node: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use cluster::link::Measurement;
+
     use super::*;
 
     #[test]
@@ -69,7 +67,7 @@ mod tests {
             "Homenode is older on node b than on node a (version 2 of migration, not 3): upgrade it on b"
         );
         assert_eq!(
-            said(0, 3),
+            said(2, 3),
             "Homenode is older on node a than on node b (version 2 of migration, not 3): upgrade it on a, \
              and start this job again"
         );
@@ -95,7 +93,8 @@ mod tests {
                 });
                 serde_json::json!({
                     "name": name, "key": "", "address": null, "joined": 0, "alive": true, "load": load,
-                    "age": 0.0, "guests_of": [],
+                    "age": 0.0, "guests_of": [], "link": Measurement::default(), "host_only": false, "signs": true,
+                    "admitter_revoked": false,
                 })
             };
             let status = serde_json::json!({

@@ -44,7 +44,7 @@ pub use transport::connection::Again;
 pub use transport::frame::{
     Frame, FrameHeader, Kind, MAGIC, PAYLOAD_BYTES_MAX, PAYLOAD_START, VERSION,
 };
-pub use transport::handshake::{HANDSHAKE_TIMEOUT, Handshake};
+pub use transport::handshake::HANDSHAKE_TIMEOUT;
 pub use transport::lane::{Closer, Lane};
 pub use transport::lasting::LastingLanes;
 pub use transport::receiver::Receiver;

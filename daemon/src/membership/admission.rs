@@ -32,7 +32,7 @@ pub(crate) fn serve(
             (Warrant::Invitation(id), secret)
         }
     };
-    let (mut sender, mut receiver) = wire::accept(stream, &secret)?.split()?;
+    let (mut sender, mut receiver) = Lane::accept(stream, &secret)?.split()?;
     let join: Join = wire::recv(&mut receiver)?;
     let joined = admit(daemon, &warrant, &join, from, to).unwrap_or_else(|error| {
         tracing::warn!("node {:?} may not join: {error:#}", join.name);
@@ -64,10 +64,7 @@ fn admit(
         }
         Warrant::Shared => false,
     };
-    let welcome = |members: &Members| match join.signs {
-        true => Joined::Admitted(members.all_proven().to_vec()),
-        false => Joined::Welcome(members.entries().cloned().collect()),
-    };
+    let welcome = |members: &Members| Joined::Admitted(members.all_proven().to_vec());
     check_name(&join.name)?;
     if join.key == daemon.me {
         return Ok(Joined::Itself);
@@ -173,7 +170,7 @@ fn with_new(
         member,
         Terms {
             host_only,
-            signs: join.signs,
+            signs: true,
         },
     );
     Ok(changed)
@@ -260,7 +257,6 @@ pub(crate) fn ask_to_join(
     };
     let mut members = match wire::ask(lane, &join, ANSWER_TIMEOUT)? {
         Joined::Admitted(entries) => entries,
-        Joined::Welcome(members) => members.into_iter().map(Entry::from).collect(),
         Joined::Refused(why) => bail!("{address} refuses: {why}"),
         Joined::Itself => return Ok(Asked::Itself),
     };

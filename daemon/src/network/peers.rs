@@ -60,7 +60,7 @@ fn serve(daemon: &Arc<Daemon>, mut stream: TcpStream) -> anyhow::Result<()> {
             let key = PublicKey::from_bytes(key);
             let member = lock(&daemon.members).by_key(&key).cloned();
             let member = member.context("its key is no member's")?;
-            let lane = wire::accept(stream, &daemon.secret_with(&key)?)?;
+            let lane = Lane::accept(stream, &daemon.secret_with(&key)?)?;
             answer(daemon, lane, &member, from)
         }
         Id::Lane(id) => {
@@ -97,14 +97,9 @@ fn answer(daemon: &Arc<Daemon>, lane: Lane, member: &Member, from: IpAddr) -> an
             clock_ms,
         } => {
             daemon.compare_clock(&member.name, clock_ms);
-            let signs = !proofs.is_empty();
             daemon.take_in(Some(&member.key), entries(members, proofs));
             let (members, proofs) = list(daemon);
-            let answer = match signs {
-                true => Answer::Entries(entries(members, proofs)),
-                false => Answer::Members(members),
-            };
-            wire::send(&mut sender, &answer)
+            wire::send(&mut sender, &Answer::Entries(entries(members, proofs)))
         }
         Question::Start { .. } if lock(&daemon.members).is_host_only(&member.key) => wire::send(
             &mut sender,
@@ -134,9 +129,6 @@ fn list(daemon: &Daemon) -> (Vec<Member>, Vec<Proof>) {
 }
 
 fn entries(members: Vec<Member>, proofs: Vec<Proof>) -> Vec<Entry> {
-    let proofs = proofs
-        .into_iter()
-        .chain(std::iter::repeat(Proof::default()));
     members
         .into_iter()
         .zip(proofs)
@@ -154,10 +146,8 @@ pub(crate) fn exchange(daemon: &Daemon, member: &Member) -> anyhow::Result<()> {
         proofs,
         clock_ms,
     };
-    let theirs = match wire::ask(lane, &question, ANSWER_TIMEOUT)? {
-        Answer::Entries(theirs) => theirs,
-        Answer::Members(members) => entries(members, Vec::new()),
-        _ => bail!("unexpected reply from node {}", member.name),
+    let Answer::Entries(theirs) = wire::ask(lane, &question, ANSWER_TIMEOUT)? else {
+        bail!("unexpected reply from node {}", member.name);
     };
     daemon.take_in(Some(&member.key), theirs);
     Ok(())

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use protocol::messages::hello::{HELLO_BYTES, Id};
 use protocol::messages::supervisor_setup::RuntimeSetup;
-use protocol::{HANDSHAKE_TIMEOUT, Handshake, Kind, Lane, LaneError, Secret};
+use protocol::{HANDSHAKE_TIMEOUT, Kind, Lane, LaneError, Secret};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +28,7 @@ use crate::membership::members::proof::{Entry, Proof};
 
 /// Longest message in bytes.
 const MESSAGE_BYTES_MAX: usize = 6 << 20;
-/// Most bytes of a message in one frame. Earlier releases take one frame only.
+/// Most bytes of a message in one frame.
 const PART_BYTES: usize = 2 << 20;
 
 /// Questions of one member to another.
@@ -40,18 +40,15 @@ pub(crate) enum Question {
         /// The beginning of the runtime.
         setup: Box<RuntimeSetup>,
         /// The asking node's clock, in milliseconds since 1970.
-        #[serde(default)]
         clock_ms: u64,
     },
     /// All members that the asking node knows; the answer holds those of the other.
     Exchange {
         /// All entries.
         members: Vec<Member>,
-        /// Their proofs, in the same order. Earlier releases send none, and ignore them.
-        #[serde(default)]
+        /// Their proofs, in the same order.
         proofs: Vec<Proof>,
         /// As that of [`Start`](Self::Start).
-        #[serde(default)]
         clock_ms: u64,
     },
     /// Asks which daemon this is.
@@ -100,8 +97,6 @@ pub(crate) enum Answer {
     Ended(String),
     /// All members that the node knows.
     Entries(Vec<Entry>),
-    /// The same, from or to an earlier release.
-    Members(Vec<Member>),
     /// To [`Question::Cache`].
     Cache(Vec<node::api::daemon::Cached>),
     /// To [`Question::Who`].
@@ -128,8 +123,7 @@ pub(crate) struct Join {
     pub(crate) port: u16,
     /// Address of the new node; `None`: as the member sees it.
     pub(crate) address: Option<IpAddr>,
-    /// Whether its release signs entries.
-    #[serde(default)]
+    /// Always true. A member of the last release sends its proofs only then.
     pub(crate) signs: bool,
 }
 
@@ -139,8 +133,6 @@ pub(crate) struct Join {
 pub(crate) enum Joined {
     /// The new node is a member now. The list includes it.
     Admitted(Vec<Entry>),
-    /// The same, from or to an earlier release.
-    Welcome(Vec<Member>),
     /// The new node is refused, with the reason.
     Refused(String),
     /// The new node has reached itself.
@@ -223,20 +215,8 @@ impl Unreachable {
 
 /// Connects to a node daemon and proves `secret`.
 pub(crate) fn connect(address: SocketAddr, id: Id, secret: &Secret) -> Result<Lane, Unreachable> {
-    let by =
-        |handshake| Lane::connect_by(handshake, &id.encode(), address, HANDSHAKE_TIMEOUT, secret);
-    let lane = by(Handshake::Noise).or_else(|error| match error {
-        LaneError::Version { theirs, .. } if theirs == Handshake::Former as u16 => {
-            by(Handshake::Former)
-        }
-        other => Err(other),
-    });
+    let lane = Lane::connect_saying(&id.encode(), address, HANDSHAKE_TIMEOUT, secret);
     lane.map_err(|error| Unreachable::of(address, error))
-}
-
-/// Lets a node daemon of this or an earlier release prove `secret`.
-pub(crate) fn accept(stream: TcpStream, secret: &Secret) -> Result<Lane, LaneError> {
-    Lane::accept_by(&[Handshake::Noise, Handshake::Former], stream, secret)
 }
 
 /// Reads the hello of a connecting node.

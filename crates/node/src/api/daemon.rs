@@ -27,7 +27,7 @@ use crate::release::{self, NOT_UNDERSTOOD};
 
 /// Variable that names the [daemon of its job](job_daemon) to a home proxy.
 pub const JOB_DAEMON: &str = "HOMENODE_JOB_DAEMON";
-/// Beginning of the [`Event`] that says why no configured peer lets this node in. Daemons of earlier releases use the same words.
+/// Beginning of the [`Event`] that says why no configured peer lets this node in.
 pub const NO_PEER_EVENT: &str = "no other node is known yet";
 /// Longest request or reply in bytes.
 pub const LINE_BYTES_MAX: u64 = 8 << 20;

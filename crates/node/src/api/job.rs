@@ -280,7 +280,7 @@ pub struct Process {
     pub moving: bool,
     /// Reason why the process cannot move, or could not at the last attempt; `None`: it may move.
     pub why: Option<String>,
-    /// The word for that reason in the column `WHY`. A job of an earlier release has none.
+    /// The word for that reason in the column `WHY`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why_word: Option<String>,
     /// Whether that reason holds now, whatever is tried.

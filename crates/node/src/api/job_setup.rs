@@ -43,10 +43,8 @@ pub struct Setup {
     /// Whether programs run where they finish soonest.
     pub best: bool,
     /// Whether none of them computes at home while a host takes guests.
-    #[serde(default)]
     pub spares_home: bool,
     /// `None`: it does not have `--jobs`.
-    #[serde(default)]
     pub jobs: Option<Jobs>,
     /// The user's wishes about where processes run.
     pub kept: Kept,
@@ -63,41 +61,30 @@ pub struct Setup {
     /// Whether the user is told where the processes run, and when and why they move.
     pub verbose: bool,
     /// Whether those lines include the figures behind each decision (`-vv`).
-    #[serde(default)]
     pub figures: bool,
     /// Whether standard error is a terminal on which long waits and idle hosts are shown.
-    #[serde(default)]
     pub shows_progress: bool,
     /// Whether the user wants no hints (`--quiet`).
-    #[serde(default)]
     pub quiet: bool,
     /// Time for which mosexec has waited for the nodes.
-    #[serde(default)]
     pub waited_us: u64,
     /// File for the statistics; `-`: standard error.
     pub stats: Option<String>,
     /// Whether the user is told at the end where the time went.
-    #[serde(default)]
     pub report: bool,
     /// Descriptor of [`target`](Self::target) for the timeline: open until the answer to this setup.
-    #[serde(default)]
     pub timeline: Option<RawFd>,
     /// Whether files may be read ahead.
     pub read_ahead: bool,
     /// Whether hosts may resolve paths.
-    #[serde(default)]
     pub path_cache: bool,
     /// Whether small writes may return before home has made them.
-    #[serde(default)]
     pub write_behind: bool,
     /// Whether guests get snapshots, from which they continue when their host is lost.
-    #[serde(default)]
     pub survive: bool,
     /// Seconds for which a silent host is waited for, if the user has set that.
-    #[serde(default)]
     pub host_timeout_s: Option<u64>,
     /// What becomes of processes that share memory in every move; `None`: what the move asks for.
-    #[serde(default)]
     pub sharers: Option<super::job::Sharers>,
     /// Whether a process may go on before all of its memory has come.
     pub post_copy: bool,
@@ -108,13 +95,10 @@ pub struct Setup {
     /// Checkpoint that the command goes on from.
     pub restart: Option<String>,
     /// Whether the job has namespaces in which the ids and clocks of that checkpoint continue.
-    #[serde(default)]
     pub keeps_ids: bool,
     /// The features of processors that its programs may use, by the names of `/proc/cpuinfo`; `None`: all.
-    #[serde(default)]
     pub processor: Option<Vec<String>>,
     /// Whether the user allows features that home's processor lacks, as by `--processor all`.
-    #[serde(default)]
     pub exceeds_home: bool,
     /// Checkpoints that are taken of the command without a tool.
     pub checkpoint: Option<Checkpoints>,
@@ -124,7 +108,6 @@ pub struct Setup {
     /// Directory of Homenode's programs.
     pub programs: String,
     /// `None`: the job is not confined.
-    #[serde(default)]
     pub confinement: Option<Confinement>,
 }
 
@@ -141,7 +124,6 @@ pub struct Jobs {
     /// The tools of the user's configuration.
     pub tools: Vec<Tool>,
     /// `None`: the user has named no host, or several.
-    #[serde(default)]
     pub host: Option<NamedHost>,
 }
 
@@ -229,7 +211,6 @@ pub struct Cluster {
     /// Names of the other nodes: the first is number 2 in this job, and so on.
     pub others: Vec<String>,
     /// Name of the [daemon](super::job_daemon), if it is the job's own.
-    #[serde(default)]
     pub daemon: Option<String>,
 }
 

@@ -1,6 +1,4 @@
 //! The reason of a decision as one text: a clause for the user, then the figures behind it in brackets.
-//!
-//! One text rather than two fields, because a job that an earlier release has started refuses unknown fields.
 
 use cluster::explanation::Decision;
 

@@ -10,8 +10,7 @@ use serde::{Deserialize, Serialize};
 /// The beginning of a runtime.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct RuntimeSetup {
-    /// Version of what the job exchanges with its hosts. 0: the first release, which does not send it.
-    #[serde(default, skip_serializing_if = "is_default")]
+    /// Version of what the job exchanges with its hosts.
     pub version: u16,
     /// Address on which the home proxy listens for lanes.
     pub home: SocketAddr,
@@ -177,24 +176,10 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// As the first release writes and reads it: it refuses unknown fields.
-    const FIRST_RELEASE: &str = r#"{"home":"10.0.0.1:4711","secret":"5e","node":2,"uid":1000,"gid":100,"log":null,"processor":["sse2"],"stats":false,"read_ahead":true,"post_copy":true}"#;
-
-    #[test]
-    fn a_job_of_the_first_release_is_understood_and_passed_on_as_it_came() {
-        let setup: RuntimeSetup = serde_json::from_str(FIRST_RELEASE).unwrap();
-        assert_eq!(setup.version, 0);
-        assert_eq!(serde_json::to_string(&setup).unwrap(), FIRST_RELEASE);
-    }
-
-    #[test]
-    fn a_job_of_a_later_release_is_understood_as_far_as_its_version() {
-        let later = FIRST_RELEASE.replacen('{', r#"{"version":99,"more":[1],"#, 1);
-        let setup: RuntimeSetup = serde_json::from_str(&later).unwrap();
-        assert_eq!(setup.version, 99);
-    }
+#[test]
+fn a_job_of_a_later_release_is_understood_as_far_as_its_version() {
+    let later = r#"{"version":99,"more":[1],"home":"10.0.0.1:4711","secret":"5e","node":2,"uid":1000,"gid":100,
+        "log":null,"processor":["sse2"],"stats":false,"read_ahead":true,"post_copy":true}"#;
+    let setup: RuntimeSetup = serde_json::from_str(later).unwrap();
+    assert_eq!(setup.version, 99);
 }

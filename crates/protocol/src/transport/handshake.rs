@@ -11,8 +11,6 @@
 //!
 //! A stranger learns from a server that it is one, and its version; nothing more.
 
-mod former;
-
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::os::fd::AsFd;
@@ -35,6 +33,7 @@ use crate::transport::sender::Sender;
 /// the time a client waits to be connected.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
+const VERSION: u16 = 6;
 const PATTERN: &str = "Noise_NNpsk0_25519_AESGCM_SHA256";
 const PROLOGUE: &[u8] = b"homenode lane 6";
 /// Length of each message of that pattern: a public key and a tag.
@@ -54,32 +53,19 @@ struct Greeting {
 
 const _: () = assert!(size_of::<Greeting>() == 8);
 
+const GREETING: Greeting = Greeting {
+    magic: MAGIC,
+    version: VERSION,
+    reserved: 0,
+};
+
 /// The connection and its two directions.
 pub(crate) type Established = (Arc<Connection>, Sender, Receiver);
-
-/// Versions of the handshake.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Handshake {
-    /// That of this release.
-    Noise = 6,
-    /// That of earlier releases, for their node daemons during an upgrade. It has no forward secrecy.
-    Former = 5,
-}
-
-impl Handshake {
-    fn greeting(self) -> Greeting {
-        Greeting {
-            magic: MAGIC,
-            version: self as u16,
-            reserved: 0,
-        }
-    }
-}
 
 /// The client's side. On failure the connection is closed.
 pub(crate) fn connect(
     stream: TcpStream,
-    (secret, handshake): (&Secret, Handshake),
+    secret: &Secret,
     deadline: Instant,
 ) -> Result<Established, LaneError> {
     let rejected = |error| match error {
@@ -87,16 +73,11 @@ pub(crate) fn connect(
         other => other,
     };
     let mut link = Link::new(stream, deadline)?;
-    let (id, keys) = match handshake {
-        Handshake::Former => former::initiate(&mut link, secret)?,
-        Handshake::Noise => {
-            let mut noise = noise(secret, Builder::build_initiator)?;
-            link.write(handshake, &write_message(&mut noise)?)?;
-            link.read_greeting(&[handshake])?;
-            read_message(&mut noise, &link.read_array().map_err(rejected)?)?;
-            split(noise)?
-        }
-    };
+    let mut noise = noise(secret, Builder::build_initiator)?;
+    link.write(&write_message(&mut noise)?)?;
+    link.read_greeting()?;
+    read_message(&mut noise, &link.read_array().map_err(rejected)?)?;
+    let (id, keys) = split(noise)?;
     let connection = Connection::new(link.stream, id);
     let mut sender = Sender::new(Arc::clone(&connection), keys.client_to_server);
     let mut receiver = Receiver::new(&connection, keys.server_to_client);
@@ -106,27 +87,22 @@ pub(crate) fn connect(
     Ok((connection, sender, receiver))
 }
 
-/// The server's side, for a client with one of the `accepted` handshakes. On failure the connection is closed.
+/// The server's side. On failure the connection is closed.
 pub(crate) fn accept(
     stream: TcpStream,
-    (secret, accepted): (&Secret, &[Handshake]),
+    secret: &Secret,
     deadline: Instant,
 ) -> Result<Established, LaneError> {
     let mut link = Link::new(stream, deadline)?;
-    let (id, keys) = match link.read_greeting(accepted) {
-        Ok(Handshake::Former) => former::respond(&mut link, secret)?,
-        Ok(Handshake::Noise) => {
-            let mut noise = noise(secret, Builder::build_responder)?;
-            read_message(&mut noise, &link.read_array()?).inspect_err(|_| link.tell_version())?;
-            link.write(Handshake::Noise, &write_message(&mut noise)?)?;
-            split(noise)?
-        }
-        Err(error @ LaneError::Version { .. }) => {
+    link.read_greeting().inspect_err(|error| {
+        if matches!(error, LaneError::Version { .. }) {
             link.tell_version();
-            return Err(error);
         }
-        Err(error) => return Err(error),
-    };
+    })?;
+    let mut noise = noise(secret, Builder::build_responder)?;
+    read_message(&mut noise, &link.read_array()?).inspect_err(|_| link.tell_version())?;
+    link.write(&write_message(&mut noise)?)?;
+    let (id, keys) = split(noise)?;
     let connection = Connection::new(link.stream, id);
     let mut sender = Sender::new(Arc::clone(&connection), keys.server_to_client);
     let mut receiver = Receiver::new(&connection, keys.client_to_server);
@@ -210,14 +186,14 @@ impl Link {
         Ok(Link { stream, deadline })
     }
 
-    fn write(&mut self, handshake: Handshake, message: &[u8]) -> Result<(), LaneError> {
-        let hello = [handshake.greeting().as_bytes(), message].concat();
+    fn write(&mut self, message: &[u8]) -> Result<(), LaneError> {
+        let hello = [GREETING.as_bytes(), message].concat();
         let written = self.stream.write_all(&hello);
         written.map_err(|e| LaneError::of_stream("sending the hello", e))
     }
 
     /// Checks the version before anything that a version may change is read.
-    fn read_greeting(&mut self, accepted: &[Handshake]) -> Result<Handshake, LaneError> {
+    fn read_greeting(&mut self) -> Result<(), LaneError> {
         let bytes: [u8; size_of::<Greeting>()] = self.read_array()?;
         let Ok(greeting) = Greeting::read_from_bytes(&bytes) else {
             return Err(LaneError::Refused("short hello"));
@@ -225,15 +201,14 @@ impl Link {
         if greeting.magic != MAGIC {
             return Err(LaneError::Stranger);
         }
-        let is_theirs = |handshake: &&Handshake| **handshake as u16 == greeting.version;
-        let handshake = accepted.iter().find(is_theirs).ok_or(LaneError::Version {
-            ours: Handshake::Noise as u16,
-            theirs: greeting.version,
-        })?;
+        if greeting.version != VERSION {
+            let (ours, theirs) = (VERSION, greeting.version);
+            return Err(LaneError::Version { ours, theirs });
+        }
         if greeting.reserved != 0 {
             return Err(LaneError::Refused("hello with reserved bits set"));
         }
-        Ok(*handshake)
+        Ok(())
     }
 
     fn read_array<const N: usize>(&mut self) -> Result<[u8; N], LaneError> {
@@ -273,9 +248,7 @@ impl Link {
     /// (bounded): closing with unread bytes would reset the connection and lose the answer.
     fn tell_version(&mut self) {
         const DISCARDED_READS_MAX: u32 = 16;
-        let told = self
-            .stream
-            .write_all(Handshake::Noise.greeting().as_bytes());
+        let told = self.stream.write_all(GREETING.as_bytes());
         if told
             .and_then(|()| self.stream.shutdown(Shutdown::Write))
             .is_err()
@@ -298,12 +271,6 @@ mod tests {
     use super::*;
 
     const SECRET: Secret = Secret([1; 32]);
-    const VERSION: u16 = Handshake::Noise as u16;
-    const GREETING: Greeting = Greeting {
-        magic: MAGIC,
-        version: VERSION,
-        reserved: 0,
-    };
 
     /// Sends the first message of a client, as somebody could who has recorded it.
     fn replay(client: &mut TcpStream) {
@@ -329,9 +296,7 @@ mod tests {
         });
         let began = Instant::now();
         let deadline = began + Duration::from_millis(200);
-        let error = accept(server, (&SECRET, &[Handshake::Noise]), deadline)
-            .map(|_| ())
-            .unwrap_err();
+        let error = accept(server, &SECRET, deadline).map(|_| ()).unwrap_err();
         assert!(
             began.elapsed() < Duration::from_secs(1),
             "took {:?}",
@@ -370,29 +335,10 @@ mod tests {
     }
 
     #[test]
-    fn the_former_handshake_is_served_only_where_it_is_accepted() {
-        for (accepted, is_served) in [
-            (&[Handshake::Noise, Handshake::Former][..], true),
-            (&[Handshake::Noise], false),
-        ] {
-            let ((client, server), deadline) = (pair(), Instant::now() + HANDSHAKE_TIMEOUT);
-            let serving =
-                thread::spawn(move || accept(server, (&SECRET, accepted), deadline).is_ok());
-            assert_eq!(
-                connect(client, (&SECRET, Handshake::Former), deadline).is_ok(),
-                is_served
-            );
-            assert_eq!(serving.join().unwrap(), is_served);
-        }
-    }
-
-    #[test]
     fn client_of_a_silent_server_times_out() {
         let (client, _server) = pair();
         let deadline = Instant::now() + Duration::from_millis(100);
-        let error = connect(client, (&SECRET, Handshake::Noise), deadline)
-            .map(|_| ())
-            .unwrap_err();
+        let error = connect(client, &SECRET, deadline).map(|_| ()).unwrap_err();
         assert!(matches!(error, LaneError::TimedOut), "{error:?}");
     }
 
@@ -431,9 +377,7 @@ mod tests {
         let (client, mut server) = pair();
         server.write_all(newer.as_bytes()).unwrap();
         let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-        let error = connect(client, (&SECRET, Handshake::Noise), deadline)
-            .map(|_| ())
-            .unwrap_err();
+        let error = connect(client, &SECRET, deadline).map(|_| ()).unwrap_err();
         assert!(
             matches!(error, LaneError::Version { ours: VERSION, theirs } if theirs == VERSION + 1),
             "{error:?}"

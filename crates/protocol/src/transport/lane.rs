@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::error::LaneError;
 use crate::transport::connection::{Again, Connection, End};
 use crate::transport::frame::{Frame, Kind};
-use crate::transport::handshake::{self, Established, HANDSHAKE_TIMEOUT, Handshake};
+use crate::transport::handshake::{self, Established, HANDSHAKE_TIMEOUT};
 use crate::transport::lasting::LastingLanes;
 use crate::transport::receiver::Receiver;
 use crate::transport::secret::Secret;
@@ -49,20 +49,6 @@ impl Lane {
         within: Duration,
         secret: &Secret,
     ) -> Result<Lane, LaneError> {
-        Lane::connect_by(Handshake::Noise, hello, addr, within, secret)
-    }
-
-    /// As [`connect_saying`](Self::connect_saying), with this `handshake`.
-    ///
-    /// # Errors
-    /// As [`connect`](Self::connect).
-    pub fn connect_by(
-        handshake: Handshake,
-        hello: &[u8],
-        addr: SocketAddr,
-        within: Duration,
-        secret: &Secret,
-    ) -> Result<Lane, LaneError> {
         let connected = TcpStream::connect_timeout(&addr, within);
         let mut stream = connected.map_err(|source| LaneError::Io {
             doing: "connecting",
@@ -70,8 +56,7 @@ impl Lane {
         })?;
         let sent = stream.write_all(hello);
         sent.map_err(|error| LaneError::of_stream("sending the hello", error))?;
-        let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-        handshake::connect(stream, (secret, handshake), deadline).map(Lane::of)
+        Lane::over(stream, secret)
     }
 
     /// The client's side, on a stream that is connected already: proves that it knows the secret.
@@ -81,7 +66,7 @@ impl Lane {
     /// As [`connect`](Self::connect).
     pub fn over(stream: TcpStream, secret: &Secret) -> Result<Lane, LaneError> {
         let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-        handshake::connect(stream, (secret, Handshake::Noise), deadline).map(Lane::of)
+        handshake::connect(stream, secret, deadline).map(Lane::of)
     }
 
     /// The server's side, on an accepted stream: lets the client prove that it knows the secret.
@@ -91,20 +76,8 @@ impl Lane {
     /// As [`connect`](Self::connect). The connection is closed; nothing was allocated on the
     /// client's word.
     pub fn accept(stream: TcpStream, secret: &Secret) -> Result<Lane, LaneError> {
-        Lane::accept_by(&[Handshake::Noise], stream, secret)
-    }
-
-    /// As [`accept`](Self::accept), with any of these `handshakes`.
-    ///
-    /// # Errors
-    /// As [`accept`](Self::accept).
-    pub fn accept_by(
-        handshakes: &[Handshake],
-        stream: TcpStream,
-        secret: &Secret,
-    ) -> Result<Lane, LaneError> {
         let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-        handshake::accept(stream, (secret, handshakes), deadline).map(Lane::of)
+        handshake::accept(stream, secret, deadline).map(Lane::of)
     }
 
     /// Lets a client's lane last: when its TCP connection is lost it goes

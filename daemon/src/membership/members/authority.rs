@@ -7,20 +7,18 @@
 //! | its address | the node itself |
 //! | leaving, revocation, return after leaving | the node itself, or a full member |
 //!
-//! A host-only node speaks of itself alone. A node of an earlier release signs nothing: what it sends counts as signed by it.
+//! A host-only node speaks of itself alone. A state directory may hold entries without signatures. Their sender
+//! [vouches](Entry::vouched_for) for those.
 
-use super::proof::{Admission, Entry, Terms};
+use super::proof::Entry;
 use super::{Members, Membership, check_name};
 use crate::membership::identity::PublicKey;
 
-/// Returns `entry` as it is to be stored, if it may be taken from the member `sender`.
-pub(super) fn check(members: &Members, sender: &Entry, mut entry: Entry) -> Option<Entry> {
+/// Returns `entry`, if it may be taken from the member `sender`.
+pub(super) fn check(members: &Members, sender: &Entry, entry: Entry) -> Option<Entry> {
     let key = entry.member.key;
     (key == sender.member.key || !sender.is_host_only()).then_some(())?;
-    let signer = match entry.proof.change {
-        Some(change) => entry.has_valid_change().then_some(change.by)?,
-        None => (!sender.signs()).then_some(sender.member.key)?,
-    };
+    let signer = entry.proof.change.filter(|_| entry.has_valid_change())?.by;
     let is_full = |key: &PublicKey| {
         members
             .proven(key)
@@ -33,18 +31,7 @@ pub(super) fn check(members: &Members, sender: &Entry, mut entry: Entry) -> Opti
         return (signer == key || is_full(&signer) && !(stays && known.signs())).then_some(entry);
     }
     check_name(&entry.member.name).ok()?;
-    match entry.admitted_by() {
-        Some(by) => (is_full(&by) && entry.has_valid_admission()).then_some(entry),
-        None => {
-            let (by, terms, signature) = (sender.member.key, Terms::default(), None);
-            entry.proof.admission = Some(Admission {
-                by,
-                terms,
-                signature,
-            });
-            (!sender.signs()).then_some(entry)
-        }
-    }
+    (is_full(&entry.admitted_by()?) && entry.has_valid_admission()).then_some(entry)
 }
 
 #[cfg(test)]
@@ -52,6 +39,7 @@ mod tests {
     use super::*;
     use crate::membership::identity::NodeKey;
     use crate::membership::members::Member;
+    use crate::membership::members::proof::Terms;
 
     const FULL: Terms = Terms {
         host_only: false,
@@ -73,7 +61,7 @@ mod tests {
         }
     }
 
-    /// The list of the founder 1, which has admitted the full member 2, the host-only 3, and 4 of an earlier release.
+    /// The list of the founder 1, which has admitted the full member 2, the host-only 3, and 4, which has never signed.
     fn cluster() -> Members {
         let mut members = Members::default();
         members.merge_trusted([member(1)]);
@@ -182,11 +170,8 @@ mod tests {
         assert_eq!(admitted(&members, 2), ["n5", "n6", "n7"]);
         assert_eq!(members.present().count(), 7, "a stranger admits nobody");
         let mut members = cluster();
-        assert!(
-            !members.merge(&key(2).public(), vec![member(5).into()]),
-            "its release signs"
-        );
-        assert!(members.merge(&key(4).public(), vec![member(5).into()]));
-        assert_eq!(admitted(&members, 4), ["n5"]);
+        for sender in [2, 4] {
+            assert!(!members.merge(&key(sender).public(), vec![member(5).into()]));
+        }
     }
 }

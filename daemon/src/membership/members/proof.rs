@@ -36,7 +36,7 @@ pub(crate) struct Admission {
 pub(crate) struct Terms {
     /// The node runs guests, and may neither invite, revoke nor send guests.
     pub(crate) host_only: bool,
-    /// Its release signs entries, so nothing unsigned is taken from it.
+    /// Whether it signs its own entry, so that nobody else may change its address. Only stored lists say no.
     pub(crate) signs: bool,
 }
 

@@ -325,17 +325,9 @@ impl Client {
 /// # Errors
 /// The job refuses, or has ended.
 pub fn migrate_because(proxy: i32, pid: i32, to: &str, why: &str) -> anyhow::Result<Migrated> {
-    let ask = |why, sharers| {
-        let client = Client::of_job(proxy)?.context("its job has ended")?;
-        client
-            .within(MOVE_TIMEOUT)
-            .order(pid, false, to, why, sharers)
-    };
-    match ask(Some(why.to_owned()), Sharers::Trial) {
-        // A job that an earlier release has started, before an upgrade, takes neither.
-        Err(error) if error.to_string().contains("unknown field") => ask(None, Sharers::Together),
-        migrated => migrated,
-    }
+    let client = Client::of_job(proxy)?.context("its job has ended")?;
+    let (client, why) = (client.within(MOVE_TIMEOUT), Some(why.to_owned()));
+    client.order(pid, false, to, why, Sharers::Trial)
 }
 
 /// Asks all jobs on this node that belong to this user, for root all users', and returns each
@@ -406,12 +398,7 @@ impl Read for Patient<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{BufRead, BufReader, Write};
-
-    use std::sync::Mutex;
-
-    use serde::Deserialize;
-    use sys::thread::lock;
+    use std::io::Write;
 
     use super::*;
 
@@ -434,49 +421,8 @@ mod tests {
         assert!(error.contains("read the job's reply"), "{error}");
     }
 
-    /// Held by the test that answers as the job of this process.
-    static AS_JOB: Mutex<()> = Mutex::new(());
-
-    /// Requests as the first release reads them.
-    #[derive(Debug, PartialEq, Deserialize)]
-    #[serde(rename_all = "snake_case", deny_unknown_fields)]
-    enum FirstRequest {
-        Migrate { pid: i32, job: bool, to: String },
-    }
-
-    #[test]
-    fn a_job_of_the_first_release_moves_without_a_reason() {
-        let _held = lock(&AS_JOB);
-        let own = std::process::id() as i32;
-        let listener = listen(own).unwrap();
-        let job = std::thread::spawn(move || {
-            loop {
-                let (mut stream, _) = listener.accept().unwrap();
-                let mut line = String::new();
-                BufReader::new(&stream).read_line(&mut line).unwrap();
-                let request = serde_json::from_str::<FirstRequest>(&line);
-                let answer: Result<Reply, String> = match &request {
-                    Ok(_) => Ok(Reply::Migrated(Migrated::default())),
-                    Err(error) => Err(format!("the request is not understood: {error}")),
-                };
-                writeln!(stream, "{}", serde_json::to_string(&answer).unwrap()).unwrap();
-                if let Ok(request) = request {
-                    return request;
-                }
-            }
-        });
-        migrate_because(own, 7, "home", "node a drains").unwrap();
-        let expected = FirstRequest::Migrate {
-            pid: 7,
-            job: false,
-            to: "home".to_owned(),
-        };
-        assert_eq!(job.join().unwrap(), expected);
-    }
-
     #[test]
     fn a_job_is_found_by_its_number() {
-        let _held = lock(&AS_JOB);
         let own = std::process::id() as i32;
         let listener = listen(own).unwrap();
         let client = Client::of_job(own).unwrap().unwrap();
