@@ -1,4 +1,4 @@
-//! Files that guests have mapped, and pipes between guests.
+//! Files that guests have mapped.
 
 pub(crate) mod copies;
 pub(crate) mod distribution;
@@ -6,5 +6,4 @@ pub(crate) mod lease_breaks;
 pub(crate) mod mapped_files;
 pub(crate) mod mapped_paths;
 pub(crate) mod parts;
-pub(crate) mod pipes;
 pub(crate) mod transfer;

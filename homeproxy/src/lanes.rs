@@ -19,7 +19,6 @@ use crate::accounting::fact::Fact;
 use crate::delegated_calls::log;
 use crate::delegated_calls::replay;
 use crate::files::parts;
-use crate::files::pipes;
 use crate::forwarding::server;
 use crate::hosts::host::{Abilities, Host};
 use crate::hosts::nodes::Nodes;
@@ -187,12 +186,6 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
         Ok(frame) if frame.kind == Kind::Log => {
             let end = log::serve(job, host, (sender, receiver));
             return tracing::debug!("the log of node {} has ended: {end:?}", host.name);
-        }
-        Ok(frame) if frame.kind == Kind::Pipe => {
-            let inode = Number::decode(frame.payload).map_or(0, Number::get);
-            host.note_buffered(inode);
-            let end = pipes::serve(inode, (sender, receiver), is_guest);
-            return tracing::debug!("the lane for pipe {inode} has ended: {end:?}");
         }
         Ok(frame) if frame.kind == Kind::Inspect => {
             return host.inspector.open(sender, receiver, open);

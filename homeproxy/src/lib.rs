@@ -26,7 +26,7 @@
 //! | | `debuggers` | programs that trace others |
 //! | | `coherence` | paged objects |
 //! | | `shared_files` | files and segments that guests map shared |
-//! | | `files` | mapped files, their copies on hosts, and pipes |
+//! | | `files` | mapped files, and their copies on hosts |
 //! | | `delegations` | what hosts may do with files |
 //! | job | `job` | `Job`, which composes the services for all threads |
 //! | operations | `delegated_calls` | granting delegations, and applying the logs of hosts |

@@ -90,16 +90,12 @@ fn family(call: &WireCall<'_>) -> Family {
 /// Returns the call that must follow `call` in its batch for [`note`]: fstatfs of the file that it
 /// opens.
 pub(crate) fn probe(call: &WireCall<'_>, base: u64) -> Option<Call> {
-    opens(call).then(|| Call::new(libc::SYS_fstatfs, &[0, base + STATFS_AT as u64]).on_result())
-}
-
-/// Whether `call` opens a file, and so has a [`probe`].
-pub(crate) fn opens(call: &WireCall<'_>) -> bool {
-    family(call) == Family::Opens
+    let probe = || Call::new(libc::SYS_fstatfs, &[0, base + STATFS_AT as u64]).on_result();
+    (family(call) == Family::Opens).then(probe)
 }
 
 /// Returns the `f_type` of the file system of the opened file, as the [`probe`] has found it.
-pub(crate) fn file_system(mailbox: &mut Mailbox) -> Option<u64> {
+fn file_system(mailbox: &mut Mailbox) -> Option<u64> {
     let word = mailbox.data()[STATFS_AT..].first_chunk().copied();
     word.filter(|_| mailbox.result(1) == 0)
         .map(u64::from_ne_bytes)

@@ -3,7 +3,7 @@
 //! | stage | does | details |
 //! |---|---|---|
 //! | [`decode`] | finds the call's row in the table. If a move has interrupted the call, only its rest is made | [`Resumed`] |
-//! | [`answer_here`] | answers without home: from the cache of files, or from the buffer of a pipe | [`answers::files`], [`answers::pipes`] |
+//! | [`answer_here`] | answers without home, from the cache of files | [`answers`] |
 //! | [`forward`] | runs the call's handler. Most calls have none, and are sent home as their row describes them | [`handlers`], [`Worker::forward`] |
 //! | [`complete`] | gives the thread its result, and remembers the rest of a call that is interrupted | [`Resumed`] |
 //!
@@ -57,6 +57,7 @@ pub(crate) fn serve(worker: &mut Worker, responder: Responder, notified: &Notifi
     supervisor.shared_memory.objects.end_mapping(thread.tid);
     worker.started = (supervisor.settings.times_calls && notified.is_native()).then(Instant::now);
 
+    thread.call.set_served(true);
     let resumed = Resumed::begin(worker, &thread, notified);
     let verdict = match decode(worker, &thread, &resumed, responder) {
         Ok(call) => answer_here(worker, call).unwrap_or_else(|miss| forward(worker, call, miss)),
@@ -107,10 +108,7 @@ fn answer_here(worker: &mut Worker, call: Syscall) -> Result<Verdict, Miss> {
     if i64::from(call.row.nr) != libc::SYS_mmap {
         worker.supervisor.files.report_unmapped(call.thread);
     }
-    let result = match answers::pipes::answer(worker, call) {
-        Some(outcome) => outcome?,
-        None => answers::files::answer(worker, call.thread, call.row, call.args)?,
-    };
+    let result = answers::answer(worker, call.thread, call.row, call.args)?;
     Ok(handlers::cpu_time::with_own_time(
         call,
         Verdict::Answer(result),
@@ -121,7 +119,7 @@ fn answer_here(worker: &mut Worker, call: Syscall) -> Result<Verdict, Miss> {
 fn forward(worker: &mut Worker, call: Syscall, miss: Miss) -> Verdict {
     let (thread, row, args) = (call.thread, call.row, call.args);
     let done = miss.done;
-    answers::files::around_forwarded(worker, thread, (row, args), miss, |worker| match done {
+    answers::around_forwarded(worker, thread, (row, args), miss, |worker| match done {
         0 => handlers::handle(worker, call),
         _ => worker.forward_rest(thread, row, args, done),
     })
@@ -137,7 +135,7 @@ fn complete(
 ) {
     let notified = resumed.notified();
     let (nr, args) = (notified.nr as u32, &notified.args);
-    thread.pipes.end_call();
+    thread.call.set_served(false);
     thread.process.memory.note_call(nr);
     leave_tasks(worker, thread, &verdict);
     let verdict = resumed.end(worker, thread, verdict);

@@ -191,16 +191,6 @@ impl Files {
             .with(|client| client.connect_to_guests(table));
     }
 
-    /// Prepares for `thread` to read or write its pipe `fd` by a shortcut.
-    pub(crate) fn before_shortcut(&self, thread: &Thread, fd: i32) {
-        let table = thread.process.files.table();
-        self.delegations.with(|client| {
-            client.connect_to_guests(table);
-            client.end_pipe_credit(table, fd);
-        });
-        self.end_transient(thread);
-    }
-
     /// Prepares for `thread` to read or write the memory of `other`, as process_vm_readv(2) does. From then on either process can tell
     /// of a write between any two instructions, so its writes to pipes and terminals are not deferred.
     pub(crate) fn share_memory(&self, thread: &Thread, other: &Thread) {

@@ -11,7 +11,6 @@ mod continuation;
 mod forward;
 mod long_writes;
 pub(crate) mod partial_message;
-mod pipe_reads;
 pub(crate) mod queries;
 pub(crate) mod resumed;
 mod socket_timeout;

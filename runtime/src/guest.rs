@@ -28,8 +28,6 @@ use crate::guest_memory::{BodyMemory, MemoryFiles};
 use crate::host_tid::HostTid;
 use crate::lanes::client::CallLane;
 use crate::lock_order::LINK;
-use crate::pipes::Shortcuts;
-use crate::pipes::thread::ThreadPipes;
 use crate::signals::ProcessSignals;
 use crate::workers::Pool;
 pub(crate) use cpu_time::ProcessCpuTime;
@@ -58,8 +56,6 @@ pub(crate) struct Process {
     pub(crate) memory: ProcessMemory,
     pub(crate) files: ProcessFiles,
     pub(crate) migration: ProcessMigration,
-    /// Of the pipes that the process has open.
-    pub(crate) shortcuts: Shortcuts,
     pub(crate) cpu_time: ProcessCpuTime,
     pub(crate) filters: OwnFilters,
     pub(crate) reports: Reports,
@@ -91,7 +87,6 @@ impl Process {
             memory: arrived.memory,
             files: arrived.files,
             migration: ProcessMigration::default(),
-            shortcuts: Shortcuts::default(),
             cpu_time: ProcessCpuTime::arrive(image),
             filters: OwnFilters::new(image.filters.clone()),
             reports: Reports::new(pid, arrived.keeps_statistics),
@@ -111,7 +106,6 @@ impl Process {
             memory: self.memory.fork(birth.inheritance()),
             files: self.files.fork(table),
             migration: ProcessMigration::default(),
-            shortcuts: Shortcuts::default(),
             cpu_time: self.cpu_time.fork(),
             filters: OwnFilters::new(self.filters.all()),
             reports: self.reports.fork(birth.pid),
@@ -152,7 +146,6 @@ impl Process {
 
     /// Ends the waits of its calls on this host: a signal has been sent into the body, or the process is about to migrate.
     pub(crate) fn disturb(&self) {
-        self.shortcuts.disturb();
         self.signals.wakeups.disturb();
     }
 }
@@ -172,7 +165,6 @@ pub(crate) struct Thread {
     pub(crate) call: CurrentCall,
     pub(crate) tasks: Tasks,
     pub(crate) mapping: ThreadMapping,
-    pub(crate) pipes: ThreadPipes,
     pub(crate) permissions: Permissions,
     memory_files: MemoryFiles,
 }
@@ -194,7 +186,6 @@ impl Thread {
             call: CurrentCall::default(),
             tasks: Tasks::default(),
             mapping: ThreadMapping::default(),
-            pipes: ThreadPipes::default(),
             permissions: Permissions::default(),
             memory_files: MemoryFiles::default(),
         }

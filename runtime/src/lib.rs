@@ -25,7 +25,6 @@
 //! | parts of a process | `guest_memory` | reading and writing a guest's memory |
 //! | | `clone` | fork, vfork, clone and clone3, as a body makes them |
 //! | | `signals` | dispositions, and the details of pending signals |
-//! | | `pipes` | buffers that stand for pipes between guests |
 //! | process | `guest` | `Process` and `Thread`. The folder has their small parts |
 //! | parts of the supervisor | `threads` | the threads of all guests |
 //! | | `host_limits` | resource limits of this node that are lower than home's |
@@ -41,10 +40,9 @@
 //! | supervisor | `supervisor` | `Supervisor`, which all threads share |
 //! | operations | `call` | a call that is being served, its verdict and its trace |
 //! | | `signalling` | sending signals into bodies |
-//! | | `pipe_keeper` | the thread that begins and ends the shortcut of a pipe |
 //! | | `migration` | images and pages on the wire, in both directions |
 //! | | `forwarding` | a call's way to home and back, and its rest after an interruption |
-//! | | `answers` | calls that are answered from the cache or a shortcut |
+//! | | `answers` | calls that are answered from the cache |
 //! | | `handlers` | calls with a handler of their own |
 //! | loops | `closing` | the planned end: guests migrate home first |
 //! | | `cpu_limit` | guests that near this node's limit of CPU time |
@@ -86,8 +84,6 @@ mod migration;
 mod nobody;
 mod oom_kills;
 mod own_calls;
-mod pipe_keeper;
-mod pipes;
 mod processor;
 mod procfs;
 mod round_trip;

@@ -81,11 +81,9 @@ fn send(sender: &mut Sender, request: u64, answer: Answer, bytes: &[u8]) -> Resu
 
 fn answer(supervisor: &Supervisor, question: &Question, data: &[u8]) -> (Answer, Vec<u8>) {
     let thread = supervisor.threads.at_home(question.tid);
-    let waits_at_home = thread.as_ref().is_some_and(|thread| {
-        // A thread that waits in a shortcut is shown asleep, as its deputy is.
-        let has_shortcut = !thread.process.shortcuts.all().is_empty();
-        thread.call.request().is_some() || has_shortcut && thread.pipes.is_in_call()
-    });
+    let waits_at_home = thread
+        .as_ref()
+        .is_some_and(|it| it.call.request().is_some());
     let done = match &thread {
         Some(thread) => carry_out(supervisor, thread, question, data),
         None => Err(io::Error::from_raw_os_error(libc::ESRCH)),
@@ -98,7 +96,7 @@ fn answer(supervisor: &Supervisor, question: &Question, data: &[u8]) -> (Answer,
                 .as_ref()
                 .is_some_and(|thread| !may_sleep_here(thread));
     let is_in_traced_call =
-        supervisor.settings.traces_calls && thread.is_some_and(|thread| thread.pipes.is_in_call());
+        supervisor.settings.traces_calls && thread.is_some_and(|thread| thread.call.is_served());
     let (errno, bytes, text) = match done {
         Ok(Done::Read(text)) if is_in_traced_call => {
             (0, text.len() as u64, shown_asleep(question.file, text))

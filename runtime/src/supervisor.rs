@@ -19,7 +19,6 @@ use crate::files::Files;
 use crate::home::Home;
 use crate::inbox::Inbox;
 use crate::lanes::Lanes;
-use crate::pipes::Shortcuts;
 use crate::processor::Processor;
 use crate::settings::Settings;
 use crate::shared_memory::SharedMemory;
@@ -46,8 +45,6 @@ pub(crate) struct Supervisor {
     pub(crate) shared_memory: SharedMemory,
     /// Memory that forked guests have in common.
     pub(crate) templates: Templates,
-    /// Of all pipes between guests.
-    pub(crate) shortcuts: Shortcuts,
 }
 
 impl Supervisor {
@@ -84,7 +81,6 @@ impl Supervisor {
             files,
             shared_memory,
             templates: Templates::default(),
-            shortcuts: Shortcuts::default(),
         };
         Ok((supervisor, receiver))
     }

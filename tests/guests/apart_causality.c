@@ -14,7 +14,7 @@
 #include <sys/shm.h>
 
 enum { PROCESSES = 4, ACTORS = 5, THREADED = 1 };
-/* An era has one kind of histories, so that predictions and shortcuts get under way. */
+/* An era has one kind of histories, so that predictions and write credit get under way. */
 enum { ERA = 20, AGED_EVERY = 10, PIECE = 65536, PIECES = 6, BURST = 40 };
 /* Descriptors that all inherit: files, then two for each actor, then two for each pair. */
 enum { OFFSET_FD = 20, BURST_FD = 22, SOCKET_FD = 30, PIPE_FD = 40 };
@@ -436,7 +436,7 @@ static void *act(void *self)
             }
             hand_over(a, holder, round.reader, has_habit ? habit.there : below(a, COUNT(channels)));
             holder = round.reader;
-            /* A pipe gets a shortcut when it is busy. */
+            /* A pipe gets write credit when it is busy. */
             for (int i = 0; has_habit && history % ERA == 0 && habit.back == BY_PIPE && i < 60; i++)
                 hand_over(a, holder, round.writer, BY_PIPE), hand_over(a, round.writer, holder, BY_PIPE);
             play(a, history, round, is_aged);
@@ -470,7 +470,7 @@ static int go[2];
 
 static int begin(void *process)
 {
-    /* A pipe with ends on one host only can get a shortcut. */
+    /* Each pipe has one reader and one writer. */
     for (int from = 0; from < ACTORS; from++)
         for (int to = 0; to < ACTORS; to++) {
             CHECK(process_of(to) == (long)process || close(PIPE_FD + 2 * pair(from, to)) == 0);

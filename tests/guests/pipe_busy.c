@@ -6,7 +6,7 @@
 static int ends[2];
 static char block[BLOCK];
 
-/* Makes a pipe, passes enough through it for a shortcut, and leaves "abc" in it. */
+/* Makes a pipe, passes enough through it for write credit, and leaves "abc" in it. */
 static void busy_pipe(void)
 {
     OKAY(pipe(ends));

@@ -30,7 +30,7 @@ pub enum Way {
     Stirred,
     /// As [`Way::Shuffled`], once a second: for long jobs.
     EverySecond,
-    /// As [`Way::Elsewhere`], without delegated paths, write-back and shortcuts of pipes.
+    /// As [`Way::Elsewhere`], without delegated paths and write-back.
     Plain,
     /// Under `mosexec`, on the second of three nodes.
     AmongThree,

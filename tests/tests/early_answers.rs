@@ -1,4 +1,4 @@
-//! Calls that are answered without home: by delegations, and through the shortcuts of pipes.
+//! Calls that are answered without home, by delegations.
 
 use std::fs;
 
@@ -100,13 +100,6 @@ fn small_writes_do_not_wait_for_home() {
 }
 
 #[test]
-fn a_pipe_between_guests_needs_no_way_home() {
-    let work = "os.write(far, b'x'); os.read(near, 1)";
-    assert!(calls(work, "--no-write-behind") > 1.9);
-    assert!(calls(work, "--path-cache=host") < 0.5);
-}
-
-#[test]
 fn seeks_in_a_written_file_do_not_wait_for_home() {
     assert!(calls("os.lseek(file, 1, os.SEEK_CUR)", "--path-cache=host") < 0.5);
 }
@@ -132,25 +125,11 @@ fn a_guest_that_only_looks_sees_a_change_by_a_stranger() {
                   for _ in range(500): os.access(path, 0); time.sleep(.001)\n\
                   print('ready', flush=True)\n\
                   while not os.access(path, 0): pass";
-    let case = Case::script("python3", script).option("--path-cache=all");
+    let case = Case::script("python3", script).option("--path-cache=host");
     let running = Running::start(&case, Way::Elsewhere);
     running.await_output("ready");
     fs::write(running.work().join("new"), "").expect("a file of our own");
     assert_eq!(running.finish().problems, Vec::<String>::new());
-}
-
-#[test]
-fn no_guest_goes_on_without_the_lost_data_of_its_pipe() {
-    let script = "import os, select
-near, far = os.pipe(); os.write(far, b'x')
-while select.select([near], [], [], 0)[0]:
-    for _ in range(20000): os.write(far, b'x'); os.read(near, 1)";
-    let case = Case::script("python3", script).env("HOMENODE_FAULT", "pipe");
-    let outcome = Running::start(&case, Way::Elsewhere).finish();
-    let said = String::from_utf8_lossy(&outcome.stderr);
-    assert_eq!(outcome.problems, Vec::<String>::new());
-    assert_eq!(outcome.status.as_shell(), 137, "{said}");
-    assert!(said.contains("data in its pipe are lost"), "{said}");
 }
 
 #[test]
@@ -169,7 +148,7 @@ fn a_read_after_a_write_of_a_small_file_does_not_wait_for_home() {
 #[test]
 fn a_directory_is_walked_without_home() {
     let work = "d = os.open('/usr/bin', os.O_DIRECTORY | os.O_NOFOLLOW); os.stat('env', dir_fd=d); os.close(d); os.listdir('/usr')";
-    assert!(calls(work, "--path-cache=compilers") < 0.5);
+    assert!(calls(work, "--path-cache=host") < 0.5);
 }
 
 #[test]

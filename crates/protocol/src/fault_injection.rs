@@ -98,9 +98,6 @@ pub const POINTS: &[&str] = &[
     // Writing a snapshot at home: the process is exposed.
     "store",
     //
-    // The lane of a pipe whose content is on a host: the processes that have it open end, with a message.
-    "pipe",
-    //
     // Use of the lanes of other guests, to have their deputies catch up: other threads hold them, and home's barrier does it.
     "busy-lanes",
     //

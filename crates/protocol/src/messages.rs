@@ -10,7 +10,6 @@ pub mod fixed;
 pub mod hello;
 pub mod map_query;
 pub mod pages;
-pub mod pipes;
 pub mod processor;
 pub mod procfs;
 pub mod shared_objects;

@@ -102,8 +102,14 @@ impl Row {
     pub fn affected(&self, args: &[u64; 6]) -> Vec<i32> {
         match self.effect {
             Effect::Opens | Effect::ChangesView => Vec::new(),
-            _ => crate::descriptor_use::named(self, args).collect(),
+            _ => self.descriptors(args).collect(),
         }
+    }
+
+    /// Returns the descriptors among the arguments of a call.
+    pub fn descriptors(&self, args: &[u64; 6]) -> impl Iterator<Item = i32> {
+        let all = self.args.iter().zip(args);
+        all.filter_map(|(kind, fd)| (*kind == crate::Arg::Fd).then_some(*fd as i32))
     }
 
     /// Whether the result of a call can tell that another process has got to some point.

@@ -7,7 +7,6 @@
 
 pub mod command;
 pub mod coverage;
-pub mod descriptor_use;
 pub mod descriptors;
 pub mod effects;
 pub mod errno;

@@ -38,7 +38,6 @@ use crate::accounting::lane_meter::LaneMeter;
 use crate::delegated_calls::asks;
 use crate::delegated_calls::log;
 use crate::files::lease_breaks;
-use crate::files::pipes;
 use crate::forwarding::end::End;
 use crate::forwarding::image_receiver::Coming;
 use crate::forwarding::request_ids::Requests;
@@ -261,9 +260,6 @@ impl Server<'_> {
     ) -> Result<(), End> {
         recorder::call(thread.tid, call.nr, recorder::Call::Ends(result));
         counted_moves::note_result(self.job, call, result);
-        let is_pipe = result >= 0
-            && procfs::opens(call)
-            && procfs::file_system(&mut mailbox) == Some(pipes::FILE_SYSTEM);
         if let Some(ask) = ask.filter(|_| has_returned(result) && !RESTARTS.contains(&result)) {
             let granted = asks::grant(self.job, thread, &mut mailbox, &ask, result);
             // What is granted may be newer than the deputy's last look for signals.
@@ -277,7 +273,6 @@ impl Server<'_> {
         let has_high = high_descriptors::has_high(&thread.deputy);
         let flags = &mut header.flags;
         flags.set(ResultFlags::HIGH_DESCRIPTORS, has_high);
-        flags.set(ResultFlags::OPENED_PIPE, is_pipe);
         flags.set(ResultFlags::BELOW_LOW_WATER, is_below_low_water);
         let out = self.sender.begin();
         header.encode(out);

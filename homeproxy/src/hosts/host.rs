@@ -1,10 +1,8 @@
 //! One host of a job: its state at home, and messages to it.
 
-use std::collections::HashSet;
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -33,9 +31,6 @@ use crate::hosts::message_count::MessageCount;
 use crate::hosts::outbox::Outbox;
 use crate::lock_order::CONTROL;
 
-/// Most pipes that are remembered for a host.
-const PIPES_MAX: usize = 64 << 10;
-
 /// The supervisor on another node. It has a listener and a secret of its own: so each lane belongs
 /// to one host.
 pub(crate) struct Host {
@@ -60,8 +55,6 @@ pub(crate) struct Host {
     pub(crate) tunnel: OnceLock<Duration>,
     /// Open lanes.
     pub(crate) lanes: Lanes,
-    /// Inodes of the pipes that have had a shortcut there. Beyond [`PIPES_MAX`] every pipe counts as one.
-    buffered_pipes: Mutex<HashSet<u64>>,
     /// The limit for which a guest has last left it.
     limit: Mutex<Option<Reason>>,
     /// Why home has given it up, if it has.
@@ -166,7 +159,6 @@ impl Host {
             runtime: OnceLock::new(),
             tunnel: OnceLock::new(),
             lanes: Lanes::default(),
-            buffered_pipes: Mutex::default(),
             limit: Mutex::default(),
             given_up: OnceLock::new(),
             is_silent: false.into(),
@@ -267,26 +259,6 @@ impl Host {
             *state = State::Closing;
         }
         is_ready
-    }
-
-    /// Notes that the content of a pipe is on this host.
-    pub(crate) fn note_buffered(&self, inode: u64) {
-        let mut pipes = lock(&self.buffered_pipes);
-        if pipes.len() < PIPES_MAX {
-            pipes.insert(inode);
-        }
-    }
-
-    /// Whether process `pid` has a pipe open whose content has been on this host.
-    pub(crate) fn has_buffered_for(&self, pid: i32) -> bool {
-        let pipes = lock(&self.buffered_pipes);
-        let open = std::fs::read_dir(format!("/proc/{pid}/fd"))
-            .into_iter()
-            .flatten()
-            .flatten();
-        let mut files = open.filter_map(|link| std::fs::metadata(link.path()).ok());
-        let is_buffered = |inode| pipes.len() == PIPES_MAX || pipes.contains(&inode);
-        files.any(|meta| meta.file_type().is_fifo() && is_buffered(meta.ino()))
     }
 
     /// Records that a guest has left for this `limit`. Returns whether the last one had another.

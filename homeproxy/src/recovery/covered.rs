@@ -47,9 +47,6 @@ pub(super) fn group(services: &Services, deputy: &Arc<Deputy>) -> Result<Vec<Arc
     {
         return Err("its parent was lost with the same node".to_owned());
     }
-    if !services.survives && host.has_buffered_for(pid) {
-        return Err("the content of one of its pipes is lost".to_owned());
-    }
     let group = stopped_with(services, deputy);
     let group = group.filter(|all| all.iter().all(|of| of.recovery().exposure().is_none()));
     group.ok_or_else(|| "a process that shares its memory cannot continue".to_owned())

@@ -192,7 +192,8 @@ impl HeldOutput {
             }),
             None => false,
         };
-        syscalls::descriptor_use::named(row, &call.args).any(|fd| is_held(&link(pid, fd)))
+        row.descriptors(&call.args)
+            .any(|fd| is_held(&link(pid, fd)))
             || (0..row.args.len())
                 .filter(|index| row.args[*index] == Arg::Path)
                 .any(by_path)

@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nix::time::{ClockId, clock_gettime};
-use syscalls::descriptor_use;
 use syscalls::row::Arg;
 use syscalls::wire::WireCall;
 use vfs::observations::{Found, Observation, PATH_BYTES_MAX, PROGRAM_MAX};
@@ -218,7 +217,7 @@ pub(super) fn of_call(
             (result == 0 && is_inherited(args[2] as i32)).then_some(Seen::Fleeting)
         }
         nr => {
-            let fd = descriptor_use::named(row, &args).next()?;
+            let fd = row.descriptors(&args).next()?;
             if result < 0 || !is_inherited(fd) {
                 return None;
             }

@@ -7,8 +7,8 @@ use syscalls::{Pieces, pieces};
 
 use super::continuation::{Continuation, Facts, Reply, Step, Transfer};
 use super::socket_timeout::{self, Limited};
+use super::terminal_signals;
 use super::worker::{Request, Worker};
-use super::{pipe_reads, terminal_signals};
 use crate::call::Verdict;
 use crate::guest::Thread;
 use crate::signalling;
@@ -16,16 +16,12 @@ use crate::signalling;
 impl Worker {
     /// Forwards a call as the table describes it.
     pub(crate) fn forward(&mut self, thread: &Thread, row: &Row, args: &[u64; 6]) -> Verdict {
-        let verdict = self.keep_whole(thread, (row, args), |worker| {
+        self.keep_whole(thread, (row, args), |worker| {
             let memory = thread.memory();
             let continuation = Continuation::new(row.nr, transfer_of(thread, row, args));
             Sending::new(worker, thread, Request::new(row, args, &memory))
                 .run(continuation, Step::Send)
-        });
-        if let Verdict::Answer(result) = verdict {
-            pipe_reads::count(self, thread, (row, args), result);
-        }
-        verdict
+        })
     }
 
     /// Forwards a call that is not continued if it comes back short.

@@ -5,7 +5,7 @@
 //! | only waited | [`Resumed::end`] keeps its deadline, and the thread gets a restart code | its timeout, or its socket's, is set to the time that is left |
 //! | transferred some bytes | the thread gets the short count. The tracer finds that in its registers, and puts it back before the call (`tracer/to_home/stop_threads.rs`) | its arguments are advanced, and the count is added to the result. The timeout of its socket begins anew |
 //!
-//! [`Resumed::begin`] does the last column, before the call is routed: so handlers and shortcuts see only the rest.
+//! [`Resumed::begin`] does the last column, before the call is routed: so handlers see only the rest.
 
 use image::interrupted_calls::begun::BegunCall;
 use image::interrupted_calls::{self, Rest, Unfinished, copies, low_water};

@@ -54,7 +54,7 @@ pub(crate) struct Worker {
     pub(crate) supervisor: Arc<Supervisor>,
     /// When the current call was notified, if calls are timed.
     pub(crate) started: Option<Instant>,
-    /// Data on their way into the log, or into the shortcut of a pipe.
+    /// Data on their way into the log.
     pub(crate) piece: Vec<u8>,
     marshalled: Marshalled,
     /// The delegations that are to come with the reply to the guest's call.
@@ -177,9 +177,6 @@ impl Worker {
         let answer = link.answer()?;
         process.follow_answer(answer.last_signal, answer.flags);
         self.is_below_low_water |= answer.flags.contains(ResultFlags::BELOW_LOW_WATER);
-        if answer.flags.contains(ResultFlags::OPENED_PIPE) {
-            supervisor.shortcuts.end();
-        }
         supervisor.shared_memory.objects.confirm_changes(told);
         if answer.result == GONE {
             return Ok(None);

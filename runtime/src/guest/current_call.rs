@@ -30,6 +30,8 @@ pub(crate) struct CurrentCall(Mutex<State>);
 
 #[derive(Default)]
 struct State {
+    /// Whether a worker is serving the call.
+    is_served: bool,
     /// The request that waits at home.
     request: Option<u64>,
     /// The mask in force until the call has returned.
@@ -72,6 +74,14 @@ impl CurrentCall {
         let mut state = lock(&self.0);
         (state.is_restarting, state.begun) = (true, begun);
         state.interrupted = wait.or(state.interrupted);
+    }
+
+    pub(crate) fn set_served(&self, is_served: bool) {
+        lock(&self.0).is_served = is_served;
+    }
+
+    pub(crate) fn is_served(&self) -> bool {
+        lock(&self.0).is_served
     }
 
     pub(crate) fn is_restarting(&self) -> bool {

@@ -232,10 +232,9 @@ fn adopt(worker: &Worker, thread: &Thread, fd: i32, wanted: &FileIdentity) -> Op
         return None;
     }
     let files = &worker.supervisor.files;
-    files.contents.adopt(
-        wanted,
-        &answers::files::content(files, thread, fd, wanted.bytes)?,
-    )
+    files
+        .contents
+        .adopt(wanted, &answers::content(files, thread, fd, wanted.bytes)?)
 }
 
 /// Asks home what a mapping becomes, after it has been told what was written in shared objects.

@@ -80,7 +80,6 @@ impl Tracer {
         let process = Arc::clone(&thread.process);
         process.signals.forget_thread(thread.tid, outer);
         process.pool.leave();
-        process.shortcuts.disturb();
         // A worker that still waits at home keeps the lane until home answers.
         let has_legacy = !process.has_threads()
             && self.supervisor.files.has_legacy(&thread)

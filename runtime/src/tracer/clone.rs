@@ -32,7 +32,6 @@ use crate::host_tid::HostTid;
 use crate::inbox::Order;
 use crate::lanes::client::CallLane;
 use crate::latency::Outcome;
-use crate::own_calls::CLONE;
 use crate::signalling;
 use crate::supervisor::Supervisor;
 
@@ -91,16 +90,14 @@ impl Tracer {
         self.births.begin(outer, birth);
         let supervisor = Arc::clone(&self.supervisor);
         let ask = move || {
-            // The child gets the pipes of its parent.
-            thread.pipes.begin_call(&CLONE, &[0; 6]);
-            thread.process.shortcuts.end();
+            thread.call.set_served(true);
             // The lane before the child: a child without one would have to end.
             let lane = supervisor.lanes.unbound().ok().map(Box::new);
             let result = match lane {
                 Some(_) => ask_home(&supervisor, &thread, &birth),
                 None => FORKS_AT_HOME,
             };
-            thread.pipes.end_call();
+            thread.call.set_served(false);
             supervisor.inbox.send(Order::Born {
                 outer,
                 result,

@@ -32,12 +32,12 @@ pub(crate) fn is_about_them(nr: u64) -> bool {
 /// Executes the call at which a thread is stopped. `None`: the thread is gone.
 fn execute(worker: &mut Worker, thread: &Thread, nr: u64, args: &[u64; 6]) -> Option<Checked> {
     let row = row(nr as u32)?;
-    let miss = match answers::files::answer(worker, thread, row, args) {
+    let miss = match answers::answer(worker, thread, row, args) {
         Ok(result) => return Some(Checked::Answer(result)),
         Err(miss) => miss,
     };
     let forward = |worker: &mut Worker| worker.forward(thread, row, args);
-    let verdict = answers::files::around_forwarded(worker, thread, (row, args), miss, forward);
+    let verdict = answers::around_forwarded(worker, thread, (row, args), miss, forward);
     Some(Checked::Answer(match verdict.result()? {
         // The process is about to migrate.
         result if RESTARTS.contains(&result) => ERESTARTNOINTR,

@@ -196,7 +196,6 @@ impl Tracer {
         // Whoever is to continue it may be waiting for it.
         self.leave_not_with(pid);
         for thread in self.supervisor.threads.of(pid) {
-            thread.process.shortcuts.disturb();
             // A thread that waits at home stops when its call returns.
             #[expect(
                 clippy::disallowed_methods,

@@ -14,8 +14,8 @@ use node::api::{daemon, job};
 use protocol::Fixed;
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use protocol::messages::{
-    batch, coherence, control, file_parts, hello, map_query, pages, pipes, procfs, shared_objects,
-    waited, with_data,
+    batch, coherence, control, file_parts, hello, map_query, pages, procfs, shared_objects, waited,
+    with_data,
 };
 use protocol::transport::{compression, frame};
 use syscalls::wire::WireCall;
@@ -34,8 +34,6 @@ const DECODERS: &[fn(&[u8])] = &[
     |bytes| drop(batch::decode::<Op>(bytes)),
     // The history of a program.
     |bytes| drop(batch::decode::<Vec<Want>>(bytes)),
-    |bytes| drop(with_data::decode::<pipes::Step>(bytes)),
-    |bytes| drop(with_data::decode::<Vec<pipes::End>>(bytes)),
     |bytes| drop(file_parts::Part::decode(bytes)),
     |bytes| _ = bytes.first_chunk().map(hello::Id::decode),
     |bytes| _ = map_query::Asked::from_bytes(bytes),

@@ -61,10 +61,8 @@ bitflags! {
         const MORE_SIGNALS = 1;
         /// The process has high descriptors, or may soon have some.
         const HIGH_DESCRIPTORS = 1 << 1;
-        /// The call has opened a pipe by a path, such as `/dev/stdout`.
-        const OPENED_PIPE = 1 << 2;
         /// A stop of the deputy has ended a read below the low-water mark of its descriptor.
-        const BELOW_LOW_WATER = 1 << 3;
+        const BELOW_LOW_WATER = 1 << 2;
     }
 }
 

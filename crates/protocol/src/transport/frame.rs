@@ -134,8 +134,6 @@ pub enum Kind {
     Objects = 36,
     /// A message about [paged objects](crate::messages::coherence), on a lane for these alone.
     Coherence = 38,
-    /// All frames of the lane for the [shortcut of a pipe](crate::messages::pipes).
-    Pipe = 44,
     /// Host to home: how long the lane's thread has [waited](crate::messages::waited). No answer.
     Waited = 46,
     /// Host to home: a [batch](crate::messages::batch) of entries of its log. A lane that begins with this frame is for

@@ -1,7 +1,7 @@
 //! dup(2) and close(2). The host makes them where they cannot fail.
 
 use super::fd_table::FdTable;
-use super::{Caller, Client, Shared, TableId};
+use super::{Caller, Shared};
 use crate::call::Target;
 use crate::messages::{DeputyCall, Locks, Opened};
 
@@ -156,14 +156,5 @@ impl FdTable {
             .iter_mut()
             .for_each(|call| call.note_closed(fd));
         is_at_home
-    }
-}
-
-impl Client {
-    /// Whether home may not know by which descriptors a process has its pipes.
-    pub fn has_deferred_duplicates(&self, table: TableId) -> bool {
-        self.tables
-            .get(&table)
-            .is_some_and(|table| table.duplicated_after.is_some())
     }
 }

@@ -134,7 +134,7 @@ pub(super) struct FdTable {
     /// So many of the next replies are to bring a new one.
     pub(super) sample_renewals: u8,
     pub(super) deferred: Deferred,
-    /// It has had shared memory or a shortcut.
+    /// It has had shared memory.
     pub(super) hears_guests: bool,
     /// Home has closed a file that it has written, without an error.
     pub(super) has_closed_output: bool,

@@ -1,6 +1,6 @@
 //! What a request has to follow, and what its reply confirms.
 //!
-//! A process can know of another's entries in the log only by shared memory or a shortcut: whatever it learns through home has been
+//! A process can know of another's entries in the log only by shared memory: whatever it learns through home has been
 //! applied there. So the calls of all other processes need not wait for a neighbour's writes.
 
 use super::fd_table::FdTable;

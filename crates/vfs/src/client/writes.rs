@@ -310,13 +310,6 @@ impl Client {
     pub fn stream(&self, table: TableId) -> Option<i32> {
         Some(self.tables.get(&table)?.stream.as_ref()?.fd)
     }
-
-    /// Ends the credit for pipe `fd`, which gets content by a shortcut.
-    pub fn end_pipe_credit(&mut self, table: TableId, fd: i32) {
-        if let Some(table) = self.tables.get_mut(&table) {
-            table.end_pipe_credit(&mut self.shared, fd);
-        }
-    }
 }
 
 #[cfg(test)]

@@ -96,7 +96,7 @@ fn a_request_follows_all_that_its_process_knows_of() {
         sum(|of| of.overtaken),
     ];
     assert!(sums.iter().all(|sum| *sum > 500), "{sums:?}");
-    for neglect in [Neglect::Shortcut, Neglect::RecallOfPipe, Neglect::Room] {
+    for neglect in [Neglect::SharedMemory, Neglect::RecallOfPipe, Neglect::Room] {
         assert!(
             (0..100).any(|seed| neighbours::run(seed, 4000, Some(neglect)).is_err()),
             "{neglect:?} is not found"

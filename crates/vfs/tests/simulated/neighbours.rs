@@ -26,7 +26,7 @@ const PIPE_BYTES: u64 = 12;
 /// A duty that is neglected.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Neglect {
-    Shortcut,
+    SharedMemory,
     RecallOfPipe,
     Room,
 }
@@ -243,7 +243,7 @@ impl Simulation {
         if client.has_unconfirmed(tables[at]) {
             return;
         }
-        if self.neglect != Some(Neglect::Shortcut) {
+        if self.neglect != Some(Neglect::SharedMemory) {
             tables
                 .into_iter()
                 .for_each(|table| client.connect_to_guests(table));

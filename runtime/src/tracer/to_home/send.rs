@@ -177,7 +177,6 @@ fn send(
     if let Some(apart) = leader.process.memory.apart() {
         apart.coherence.write_back_for_image();
     }
-    leader.process.shortcuts.end();
     match lock(&leader.link).as_mut() {
         Some(link) => {
             link.put_after_changes(supervisor.shared_memory.objects.tell_all(&supervisor.home))?;
