@@ -18,7 +18,6 @@ use sys::thread::SMALL_STACK_BYTES;
 use crate::accounting::fact::Fact;
 use crate::delegated_calls::log;
 use crate::delegated_calls::replay;
-use crate::files::parts;
 use crate::forwarding::server;
 use crate::hosts::host::{Abilities, Host};
 use crate::hosts::nodes::Nodes;
@@ -167,13 +166,6 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
                 tracing::warn!("connection closed: {error}");
             }
             return;
-        }
-        Ok(frame) if frame.kind == Kind::FetchFile => {
-            let end = parts::serve((sender, receiver), asker, |digest| {
-                let (file, mappers) = job.mapped.large(digest)?;
-                mappers.into_iter().any(is_guest).then_some(file)
-            });
-            return tracing::debug!("a lane for large files has ended: {end}");
         }
         Ok(frame) if frame.kind == Kind::Coherence => {
             let shared = &job.mapped.shared;

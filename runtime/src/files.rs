@@ -4,17 +4,16 @@ mod cache_writer;
 pub(crate) mod contents;
 mod download;
 mod eviction;
-pub(crate) mod large;
 mod peers;
 
 use std::fs::File;
+use std::io;
 use std::sync::{Arc, Mutex};
 
 use image::process_state::mapped_files::{Digests, FileIdentity, LocalFiles};
 use node::cache::{self, Store};
 use protocol::LaneError;
 use protocol::messages::supervisor_setup::RuntimeSetup;
-use sys::process::Ids;
 use sys::thread::lock;
 use syscalls::GuestMemory;
 use vfs::Client;
@@ -29,7 +28,6 @@ use crate::threads::Threads;
 use cache_writer::CacheWriter;
 use contents::Contents;
 use eviction::Evictor;
-use large::LargeFiles;
 use peers::Peers;
 
 /// All that this host has and knows of the job's files.
@@ -40,13 +38,11 @@ pub(crate) struct Files {
     pub(crate) contents: Contents,
     /// Rights over files, by which calls are answered here.
     pub(crate) delegations: Arc<Delegations>,
-    large: LargeFiles,
     threads: Arc<Threads>,
 }
 
 impl Files {
-    /// `bodies`: the ids that bodies have here.
-    pub(crate) fn new(setup: &RuntimeSetup, bodies: Ids, threads: &Arc<Threads>) -> Files {
+    pub(crate) fn new(setup: &RuntimeSetup, threads: &Arc<Threads>) -> Files {
         let storage = &setup.storage;
         let directory = storage.directory.clone().and_then(cache::private_directory);
         let digests = Digests::kept_in(directory.as_deref());
@@ -77,7 +73,6 @@ impl Files {
             },
             local,
             delegations,
-            large: LargeFiles::new(setup, bodies),
             threads: Arc::clone(threads),
         }
     }
@@ -96,15 +91,10 @@ impl Files {
         if !wanted.is_large() {
             return self.contents.find_or_fetch(wanted, is_private, link);
         }
-        if let Some(file) = self.contents.find(wanted) {
-            return Ok(file);
-        }
-        let opened = self.large.open(wanted).and_then(|file| {
-            self.local.stands_for(&file, wanted.clone())?;
-            Ok(Arc::new(file))
-        });
-        let doing = "map a file over 1 GiB";
-        opened.map_err(|source| LaneError::Io { doing, source })
+        self.contents.find(wanted).ok_or_else(|| LaneError::Io {
+            doing: "map a file over 1 GiB",
+            source: io::Error::other("a host gets no copy of such a file: use mosexec --whole"),
+        })
     }
 
     /// Describes `thread` to the [`Client`].

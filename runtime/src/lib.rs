@@ -129,10 +129,8 @@ pub fn main() -> ExitCode {
 /// Before the first guest: what this node lacks, in words for the user.
 fn run() -> anyhow::Result<()> {
     closing::hold_signals().context("block signals")?;
-    match std::env::args_os().nth(1) {
-        Some(role) if role == files::large::server::ROLE => return files::large::server::run(),
-        Some(role) if role == node::supervisor_process::CHECK => return check(),
-        _ => {}
+    if std::env::args_os().nth(1) == Some(node::supervisor_process::CHECK.into()) {
+        return check();
     }
     let mut line = String::new();
     std::io::stdin()

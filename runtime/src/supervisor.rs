@@ -58,7 +58,7 @@ impl Supervisor {
         processor: Processor,
     ) -> anyhow::Result<(Supervisor, Receiver)> {
         let threads = Arc::new(Threads::default());
-        let files = Files::new(setup, bodies, &threads);
+        let files = Files::new(setup, &threads);
         let settings = Settings::new(setup, userfaults, &files.local)?;
         let (home, receiver) = Home::connect(setup, &files.delegations)?;
         let home = Arc::new(home);

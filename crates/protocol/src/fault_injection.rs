@@ -89,9 +89,6 @@ pub const POINTS: &[&str] = &[
     "peer-lies",
     "peer-silent",
     //
-    // FUSE at a host: a process that maps a large file comes home.
-    "fuse",
-    //
     // The host has the vDSO of home: a copy of home's stands in its place.
     "same-vdso",
     //

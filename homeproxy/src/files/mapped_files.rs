@@ -399,7 +399,7 @@ impl Mapped {
     pub(crate) fn give_up(&self, pid: i32) {
         self.shared.give_up(pid);
         for kept in lock(&self.kept).values_mut() {
-            // The host has only parts of a large file, so the process still needs the file here.
+            // A large file has no copy, so the process needs this very file when it returns.
             if kept.breaking && kept.identity.is_large() && kept.by.contains(&pid) {
                 kept.give_back();
                 (kept.leased, kept.breaking) = (false, false);
@@ -481,19 +481,13 @@ impl Mapped {
         Some(Arc::clone(&found.file))
     }
 
-    /// Returns the large file with this digest, and the processes that may have it mapped.
-    pub(crate) fn large(&self, digest: &[u8; 32]) -> Option<(Arc<File>, BTreeSet<i32>)> {
-        let kept = lock(&self.kept);
-        let found = kept.get(&mapped_files::inode_of_large(digest))?;
-        Some((Arc::clone(&found.file), found.by.clone()))
-    }
-
     /// Returns the file that was mapped; one that was copied only if it has not changed.
     pub(crate) fn find(&self, wanted: &FileIdentity) -> Option<Arc<File>> {
-        if wanted.is_large() {
-            return self.large(&wanted.digest).map(|(file, _)| file);
-        }
         let kept = lock(&self.kept);
+        if wanted.is_large() {
+            let found = kept.get(&mapped_files::inode_of_large(&wanted.digest))?;
+            return Some(Arc::clone(&found.file));
+        }
         let is_meant = |kept: &&Kept| {
             kept.identity.digest == wanted.digest && kept.identity.mapped() == wanted.mapped()
         };

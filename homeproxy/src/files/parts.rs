@@ -1,5 +1,4 @@
-//! Parts of mapped files, which hosts fetch: all parts for a copy, and of a large file those that
-//! guests touch.
+//! Parts of mapped files, which hosts fetch for their copies.
 
 use std::fs::File;
 use std::sync::Arc;

@@ -82,8 +82,7 @@ pub enum Kind {
     DescribeFile = 11,
     /// Answer to [`DescribeFile`](Self::DescribeFile).
     FileDescribed = 12,
-    /// Ask for a [part of a file](crate::messages::file_parts::Part). A lane that begins with this frame
-    /// is for parts of large files.
+    /// Ask for a [part of a file](crate::messages::file_parts::Part).
     FetchFile = 13,
     /// Content of a file, answer to [`FetchFile`](Self::FetchFile).
     FilePart = 14,
@@ -222,7 +221,7 @@ mod tests {
         let known: Vec<u16> = (0..=u16::MAX)
             .filter(|n| Kind::from_number(*n).is_some())
             .collect();
-        let reserved = [2, 6, 8, 21, 22, 23, 30, 31, 33, 39, 40, 41, 42, 43, 45];
+        let reserved = [2, 6, 8, 21, 22, 23, 30, 31, 33, 39, 40, 41, 42, 43, 44, 45];
         let expected = (1..=54).filter(|number| !reserved.contains(number));
         assert_eq!(known, expected.collect::<Vec<u16>>());
         assert!(
