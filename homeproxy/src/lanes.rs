@@ -130,7 +130,6 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
         sender.count_in(traffic);
     }
     let asker = (&job.distribution, host);
-    let is_guest = |pid| job.deputies.deputy_at(host, pid).is_some();
     let first = match receiver.recv() {
         Ok(frame) if frame.kind == Kind::Control => decode::<ToHome>(frame.payload),
         Ok(frame) if frame.kind == Kind::Bind => {

@@ -184,17 +184,6 @@ fn serve() -> anyhow::Result<Option<i32>> {
         Ok((mut core, restart)) => {
             let saver = checkpoint::Saver::new(&job.setup, &job.inbox);
             let mut features = features::Features::new(&job, &mut core, &saver, restart);
-            if let Some(named) = job.setup.named_host() {
-                match launch::reach(&job, named.node) {
-                    Ok(host) => why = format!(", and threaded programs on node {}", host.name),
-                    Err(why) => {
-                        _ = user_message::write(
-                            job.setup.target,
-                            &format!("the job does without its named host: {why}"),
-                        )
-                    }
-                }
-            }
             if job.setup.verbose && is_reached {
                 // Before the command has begun: nothing can be in the way.
                 let node = job.hosts.nodes.name(job.setup.node);

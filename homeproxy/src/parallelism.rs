@@ -1,6 +1,6 @@
 //! `--jobs`: programs that choose a number of processes choose it for all nodes, within one budget.
 //!
-//! Within a build or a pool no system call gets another answer, so programs count the cores of home for their threads. Each known
+//! No system call gets another answer, so programs count the cores of home for their threads. Each known
 //! tool (`tools.toml`) is told at its execve, by its own variable or option. The budget is a number of tokens:
 //!
 //! * make takes them from the jobserver. The commands of other builds wait for one, stopped at their execve, but only those beyond
@@ -11,7 +11,6 @@ mod cargo;
 mod command_line;
 mod counters;
 mod jobserver;
-mod lineage;
 mod make;
 mod plan;
 mod probe;
@@ -43,7 +42,6 @@ use crate::hosts::logins::Demand;
 use crate::inbox::Inbox;
 use crate::process::new_program::NewProgram;
 use counters::Counters;
-pub(crate) use lineage::Nature;
 use plan::Plan;
 use questions::Questions;
 pub(crate) use quiet_numpy::QuietNumpy;
@@ -98,8 +96,6 @@ struct Process {
     new: Option<Arc<NewProgram>>,
     plan: Option<Plan>,
     files: UserFiles,
-    /// The CPUs of the named host, if its program starts there and counts them.
-    host_cpus: Option<Vec<usize>>,
 }
 
 /// How a tool takes part in the budget.
@@ -336,7 +332,7 @@ impl Parallelism {
     /// Plans that program, at first and again after each wait for files or logins. Returns whether it waits.
     fn plan_or_wait(&mut self, pid: i32, can_wait: bool) -> bool {
         let mut process = self.processes.remove(&pid).unwrap_or_default();
-        (process.role, process.host_cpus) = (None, None);
+        process.role = None;
         let mut scope = process.scope.clone();
         self.note_misses(&mut process, can_wait);
         let new = process.new.as_deref();
@@ -432,24 +428,6 @@ impl Parallelism {
             .get(&pid)
             .and_then(|process| process.plan.as_ref())
             .is_some_and(Plan::drives)
-    }
-
-    /// Judges the program that process `pid` has executed, for a job with a named host. Call this once for each program.
-    pub(crate) fn judge(&mut self, pid: i32, is_command: bool) -> Option<Nature> {
-        let lineage = &mut self.processes.get_mut(&pid)?.scope.lineage;
-        if *lineage == lineage::Lineage::BuildOrRunner {
-            return None;
-        }
-        let mut call = Invocation::arguments_of(pid).ok()?;
-        call.read_environment(pid).ok()?;
-        Some(lineage.enter(&call, &self.table.find(&call.words()), is_command))
-    }
-
-    /// The program of process `pid` counts these `cpus` of the named host by itself.
-    pub(crate) fn counts_host(&mut self, pid: i32, cpus: impl IntoIterator<Item = u16>) {
-        if let Some(process) = self.processes.get_mut(&pid) {
-            process.host_cpus = Some(cpus.into_iter().map(usize::from).collect());
-        }
     }
 
     /// The program of process `pid` starts on `host`, or at home. Returns its invocation, if that may have changed.

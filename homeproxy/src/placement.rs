@@ -4,7 +4,6 @@ pub(crate) mod command;
 mod daemon;
 mod job_node;
 mod moves;
-mod named_host;
 mod obstacles;
 pub(crate) mod offers;
 mod program_usage;
@@ -36,7 +35,6 @@ use crate::accounting::journal::Journal;
 use crate::accounting::narrator::Narrator;
 use crate::accounting::obstacles::Obstacles;
 use crate::accounting::profile::cpu_time_us;
-use crate::cpus::Cpus;
 use crate::files::mapped_files::Mapped;
 use crate::hosts::Host;
 use crate::hosts::Hosts;
@@ -48,7 +46,6 @@ use crate::shared_memory::spawned_pools::SpawnedPools;
 use crate::tracer::{Core, Event, Feature, Gone, Program};
 use job_node::JobNode;
 use moves::Moves;
-use named_host::NamedHost;
 use offers::Offers;
 use program_usage::{Needs, mapped_bytes};
 use sampler::Sampler;
@@ -98,13 +95,11 @@ pub(crate) struct Placement {
     narrator: Arc<Narrator>,
     obstacles: Arc<Obstacles>,
     accounts: Arc<Accounts>,
-    cpus: Arc<Cpus>,
     mapped: Arc<Mapped>,
     launcher: Launcher,
     began: Instant,
     pools: SpawnedPools,
     node: JobNode,
-    named: NamedHost,
     sampler: Sampler,
     offers: Offers,
     /// The version of the last offers.
@@ -134,13 +129,11 @@ impl Placement {
             narrator: Arc::clone(&job.narrator),
             obstacles: Arc::clone(&job.obstacles),
             accounts: Arc::clone(&job.accounts),
-            cpus: Arc::clone(&job.procfs.cpus),
             mapped: Arc::clone(&job.mapped),
             launcher: Launcher::of(job),
             began: job.began,
             pools: SpawnedPools::of(job),
             node: JobNode::new(job),
-            named: NamedHost::new(job),
             sampler: Sampler::of(job),
             version: 0,
             told: job.began,
@@ -428,7 +421,6 @@ impl Placement {
 
 impl Feature for Placement {
     fn hear(&mut self, core: &mut Core, event: &Event) {
-        self.named.hear(core, event);
         match *event {
             Event::Born { pid, parent } => {
                 self.sampler.forked(pid, parent);
@@ -476,7 +468,6 @@ impl Feature for Placement {
     }
 
     fn forget(&mut self, gone: Gone) {
-        self.named.forget(gone);
         if let Gone::Process { pid, was_killed } = gone {
             self.waiting.remove(&pid);
             self.helpers.remove(&pid);
@@ -490,7 +481,6 @@ impl Feature for Placement {
     }
 
     fn poll(&mut self, core: &mut Core) -> Option<Instant> {
-        self.named.poll(core);
         self.place_admitted(core);
         self.take_steps(core);
         self.sample_due(core);

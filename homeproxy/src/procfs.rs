@@ -136,7 +136,7 @@ pub(crate) struct Procfs {
     pub(crate) accounts: Arc<Accounts>,
 }
 
-/// Executes `call` if it is about a file that describes a body, or about a host's CPUs. Returns the result; what was read
+/// Executes `call` if it is about a file that describes a body, or lists CPUs. Returns the result; what was read
 /// is in the mailbox's data, as if the deputy had read it.
 pub(crate) fn execute(
     procfs: &Procfs,
@@ -144,12 +144,6 @@ pub(crate) fn execute(
     mailbox: &mut Mailbox,
     call: &WireCall<'_>,
 ) -> Option<i64> {
-    if let Some(result) = procfs
-        .cpus
-        .execute(&procfs.deputies, thread, call, mailbox.data())
-    {
-        return Some(after_signals(procfs, thread, mailbox, result));
-    }
     let family = family(call);
     let fd = match family {
         Family::Reads | Family::Writes | Family::Asks => call.args[0] as i32,
@@ -408,11 +402,6 @@ impl<'a> Open<'a> {
                 .accounts
                 .hide_filter(self.subject.deputy.pid, deputy);
         }
-        let deputy = self
-            .procfs
-            .cpus
-            .status(&self.subject, &deputy)
-            .unwrap_or(deputy);
         let circumstances = Circumstances {
             is_reader: self.user.tid == self.subject.tid,
             is_stopped,

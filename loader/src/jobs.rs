@@ -1,13 +1,10 @@
 //! The steps of `--jobs` in mosexec. The home proxy does the rest.
 
 use std::ffi::OsString;
-use std::hash::{BuildHasher, RandomState};
 use std::os::unix::fs::FileTypeExt;
-use std::path::Path;
 
 use clap::CommandFactory;
-use node::api::job::HOME_NODE;
-use node::api::job_setup::{Confinement, JOBS_VARIABLE, Jobs, NamedHost};
+use node::api::job_setup::{JOBS_VARIABLE, Jobs};
 use sys::exec::set_variables;
 
 use crate::args::Args;
@@ -47,8 +44,8 @@ pub(crate) fn respell(mut words: Vec<OsString>) -> Vec<OsString> {
     words
 }
 
-/// Prepares a job for this `number` of processes, or for the cores of all nodes. The user has named `node`, unless it is home.
-pub(crate) fn begin(number: Option<u32>, node: u32, confinement: Option<&Confinement>) -> Jobs {
+/// Prepares a job for this `number` of processes, or for the cores of all nodes.
+pub(crate) fn begin(number: Option<u32>) -> Jobs {
     set_variables(&[(
         JOBS_VARIABLE,
         number.map_or("auto".to_owned(), |number| number.to_string()),
@@ -56,13 +53,7 @@ pub(crate) fn begin(number: Option<u32>, node: u32, confinement: Option<&Confine
     forget_closed_jobserver();
     let tools = node::tools::of_user()
         .inspect_err(|error| eprintln!("mosexec: -j knows only its built-in tools: {error:#}"));
-    let above = confinement.map_or(Path::new(node::token_pipes::DIRECTORY), |job| {
-        job.tmp.as_ref()
-    });
-    let name = format!("homenode-cpus-{:016x}", RandomState::new().hash_one(node));
-    let directory = above.join(name).into();
     Jobs {
-        host: (node != HOME_NODE).then_some(NamedHost { node, directory }),
         number,
         tools: tools.unwrap_or_default(),
     }

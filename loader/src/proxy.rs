@@ -92,9 +92,7 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         best: args.best(),
         spares_home,
         first_reason: None,
-        jobs: args
-            .jobs
-            .map(|number| jobs::begin(number, node, confinement.as_ref())),
+        jobs: args.jobs.map(jobs::begin),
         kept: args.kept(),
         allowed: args.allowed(),
         shuffle_ms: args.shuffle,
@@ -221,10 +219,6 @@ fn launch(programs: &Path, theirs: UnixStream, setup: &Setup) -> anyhow::Result<
         let code = guard::guard(target, write, || become_proxy(programs, &theirs, setup));
         if setup.jobs.is_some() || setup.restart.is_some() {
             node::token_pipes::remove_unused();
-        }
-        if let Some(host) = setup.named_host() {
-            // ENOENT: no program has needed it.
-            let _ = std::fs::remove_dir_all(&host.directory);
         }
         code
     };

@@ -59,8 +59,6 @@ pub(crate) struct Process {
     pub(crate) cpu_time: ProcessCpuTime,
     pub(crate) filters: OwnFilters,
     pub(crate) reports: Reports,
-    /// Whether it sees the CPUs of this host.
-    pub(crate) is_wide: bool,
     has_threads: AtomicBool,
 }
 
@@ -71,7 +69,6 @@ pub(crate) struct Arrived {
     pub(crate) memory: ProcessMemory,
     pub(crate) files: ProcessFiles,
     pub(crate) keeps_statistics: bool,
-    pub(crate) is_wide: bool,
 }
 
 impl Process {
@@ -90,7 +87,6 @@ impl Process {
             cpu_time: ProcessCpuTime::arrive(image),
             filters: OwnFilters::new(image.filters.clone()),
             reports: Reports::new(pid, arrived.keeps_statistics),
-            is_wide: arrived.is_wide,
             has_threads: (image.threads.len() > 1).into(),
         }
     }
@@ -109,7 +105,6 @@ impl Process {
             cpu_time: self.cpu_time.fork(),
             filters: OwnFilters::new(self.filters.all()),
             reports: self.reports.fork(birth.pid),
-            is_wide: self.is_wide,
             has_threads: false.into(),
         }
     }

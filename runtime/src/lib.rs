@@ -163,7 +163,7 @@ fn run() -> anyhow::Result<()> {
     let gives_up_root = is_root && setup.hosting.is_some();
     let changed = gives_up_root.then(|| nobody::change_user(&mut setup.storage));
     let _directories = changed.transpose().context("change from root to nobody")?;
-    let (init, outside) = start_init(inside, is_root)?;
+    let init = start_init(inside, is_root)?;
     let cpus =
         cpus::GuestCpus::new(init.pid, setup.cpus_below).context("choose the CPUs for guests")?;
     sys::files::reserve_descriptors(std::io::stdin().as_fd(), DESCRIPTORS);
@@ -171,7 +171,7 @@ fn run() -> anyhow::Result<()> {
         sys::privileges::drop_all().context("drop the capabilities of root")?;
     }
     let (supervisor, receiver) =
-        supervisor::Supervisor::connect(&setup, outside, bell, userfaults, cpus, processor)?;
+        supervisor::Supervisor::connect(&setup, bell, userfaults, cpus, processor)?;
     let supervisor = Arc::new(supervisor);
     home_messages::start(&supervisor, receiver)?;
     closing::watch(&supervisor)?;
@@ -191,8 +191,8 @@ fn is_root() -> bool {
     sys::process::ids().uid == 0 && !sys::confinement::root_stands_for_user()
 }
 
-/// Starts the namespaces of guests that have these ids `inside`. Returns their ids on this node, too.
-fn start_init(inside: Ids, is_root: bool) -> anyhow::Result<(Init, Ids)> {
+/// Starts the namespaces of guests that have these ids `inside`.
+fn start_init(inside: Ids, is_root: bool) -> anyhow::Result<Init> {
     let outside = if is_root {
         nobody::IDS
     } else {
@@ -204,7 +204,7 @@ fn start_init(inside: Ids, is_root: bool) -> anyhow::Result<(Init, Ids)> {
             sys::features::namespace_hint(&error)
         )
     };
-    Ok((Init::start(inside, outside).map_err(refused)?, outside))
+    Init::start(inside, outside).map_err(refused)
 }
 
 /// Makes those namespaces and a process in them, as for the first guest of another node.
@@ -214,5 +214,5 @@ fn check() -> anyhow::Result<()> {
     if is_root {
         nobody::change_user(&mut Default::default()).context("change from root to nobody")?;
     }
-    Ok(start_init(nobody::IDS, is_root)?.0.try_and_end()?)
+    Ok(start_init(nobody::IDS, is_root)?.try_and_end()?)
 }

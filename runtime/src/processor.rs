@@ -108,17 +108,11 @@ impl Processor {
         }
     }
 
-    /// Answers a CPUID of thread `outer`, whose process sees this host's CPUs if it `is_wide`. `is_libc`: the C library asks, while the program starts.
-    pub(crate) fn answer(
-        &self,
-        outer: HostTid,
-        is_wide: bool,
-        (leaf, ecx): (u32, u32),
-        is_libc: bool,
-    ) -> Answer {
+    /// Answers a CPUID of thread `outer`. `is_libc`: the C library asks, while the program starts.
+    pub(crate) fn answer(&self, outer: HostTid, (leaf, ecx): (u32, u32), is_libc: bool) -> Answer {
         let subleaf = cpuid::subleaf(leaf, ecx);
         let ask = || cpuid::execute(leaf, subleaf);
-        let real = || on_cpu_of(outer, ask).or_else(|| is_wide.then(ask));
+        let real = || on_cpu_of(outer, ask);
         match (is_libc, self.is_only_for_libc) {
             (true, _) => self.answers.get(leaf, subleaf, || None),
             (false, false) => self.answers.get(leaf, subleaf, real),

@@ -17,8 +17,6 @@ pub(crate) struct Settings {
     pub(crate) stats: bool,
     /// Whether single calls are timed, for statistics or the log.
     pub(crate) times_calls: bool,
-    /// Whether writes may return before home has made them.
-    pub(crate) writes_behind: bool,
     /// Whether home keeps snapshots of the guests.
     pub(crate) survive: bool,
     /// Home's vDSO, if it differs from this node's.
@@ -50,7 +48,6 @@ impl Settings {
         Ok(Settings {
             stats: setup.stats,
             times_calls: setup.stats || logs_calls(),
-            writes_behind: setup.write_behind && setup.read_ahead && !setup.survive,
             survive: setup.survive,
             limits: HostLimits::of(setup),
             vdso: HomeVdso::new(&setup.vdso, files, is_other).context("copy home's vDSO")?,

@@ -8,7 +8,6 @@ use node::resources::cpu_quota;
 use protocol::Receiver;
 use protocol::messages::control::ToHome;
 use protocol::messages::supervisor_setup::RuntimeSetup;
-use sys::process::Ids;
 use sys::ready::Bell;
 
 use crate::background::Helpers;
@@ -48,10 +47,9 @@ pub(crate) struct Supervisor {
 }
 
 impl Supervisor {
-    /// Connects to home and reports that this node is ready. `bodies`: the ids that bodies have here.
+    /// Connects to home and reports that this node is ready.
     pub(crate) fn connect(
         setup: &RuntimeSetup,
-        bodies: Ids,
         bell: Bell,
         userfaults: Option<File>,
         cpus: GuestCpus,

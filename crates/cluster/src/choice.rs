@@ -43,8 +43,6 @@ pub struct Birth {
     pub is_command: bool,
     /// The program is proved to be a tool that starts the job's other programs.
     pub drives: bool,
-    /// The job's named host, if the program may count its cores.
-    pub named_host: Option<NodeId>,
 }
 
 impl Birth {
@@ -126,13 +124,12 @@ pub(crate) struct Request<'a> {
 /// Returns the node of a new program if the circumstances prescribe one. Otherwise it is for [`choose`].
 pub(crate) fn prescribe(birth: &Birth, nodes: &Nodes) -> Option<(NodeId, Why)> {
     let is_bound = birth.is_bound();
-    Some(match (birth.named_host, birth.host) {
-        (Some(named), host) if !is_bound || host == Some(named) => (named, Why::NamedHost),
-        (_, Some(host)) if birth.is_stranded => (host, Why::Inherited),
+    Some(match birth.host {
+        Some(host) if birth.is_stranded => (host, Why::Inherited),
         _ if birth.drives && !birth.is_command => (nodes.home, Why::Drives),
         _ if nodes.options.places && !birth.is_command && !is_bound => return None,
-        (_, Some(host)) => (host, Why::Inherited),
-        (_, None) => (nodes.options.node.unwrap_or(nodes.home), Why::JobNode),
+        Some(host) => (host, Why::Inherited),
+        None => (nodes.options.node.unwrap_or(nodes.home), Why::JobNode),
     })
 }
 

@@ -58,7 +58,7 @@ fn nodes(job: &Job) -> Vec<u32> {
             .as_ref()
             .is_none_or(|names| names.contains(&nodes.name(*node)))
     });
-    all.insert(0, setup.named_host().map_or(setup.node, |named| named.node));
+    all.insert(0, setup.node);
     all.retain(|node| *node != HOME_NODE && setup.kept != Kept::Home);
     all
 }

@@ -8,7 +8,6 @@ use sys::proc_text::fdinfo::FdInfo;
 use sys::thread::lock;
 use vfs::messages::{OpenFile, Opened, PREVIEW_MAX, Preview};
 
-use crate::cpus::files::CpuFile;
 use crate::delegations::files::attrs_at;
 use crate::job::Job;
 use crate::process::deputy::DeputyThread;
@@ -52,8 +51,6 @@ fn unread(
         attrs_at(&CString::new(link).ok()?).filter(|attrs| attrs.kind() == libc::S_IFREG)?;
     let cpus = &job.procfs.cpus;
     let text = match cpus.file(thread, fd) {
-        // These would take a round trip of their own.
-        Some(CpuFile::Description | CpuFile::Times) => None,
         Some(file) => cpus.text(&thread.deputy, file).map(String::into_bytes),
         None if describes_resources(&path) && has_our_cgroups(thread.tid) => read(link),
         None => None,

@@ -25,9 +25,7 @@ pub(super) fn take(
     newborn: Option<i32>,
     with_children: bool,
 ) -> Vec<Probed> {
-    // The affinity of a wide process is not its deputy's.
-    let is_wide = job.procfs.cpus.is_wide(&thread.deputy);
-    let threads = newborn.into_iter().chain([thread.tid]).filter(|_| !is_wide);
+    let threads = newborn.into_iter().chain([thread.tid]);
     let affinities = threads.flat_map(|tid| [Probe::Affinity(tid), Probe::AffinityWord(tid)]);
     // Only the standard streams: to any other device `TCGETS` may mean something else.
     let streams = (0..3).flat_map(|fd| [Probe::Terminal(fd), Probe::Flags(fd)]);

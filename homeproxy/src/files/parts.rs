@@ -6,7 +6,7 @@ use std::sync::Arc;
 use protocol::Fixed;
 use protocol::messages::control;
 use protocol::messages::file_parts::Part;
-use protocol::{Frame, Kind, LaneError, Receiver, Sender};
+use protocol::{Frame, Kind, LaneError, Sender};
 
 use super::distribution::Distribution;
 use crate::hosts::Host;
@@ -41,19 +41,4 @@ pub(crate) fn send(
     }
     distribution.copies.add_part(&file, part.bytes);
     part.send(&file, sender, frame.request)
-}
-
-/// Answers the request that a lane has just received, and all that follow. Returns why it has ended.
-pub(crate) fn serve(
-    (mut sender, mut receiver): (Sender, Receiver),
-    asker: (&Distribution, &Arc<Host>),
-    find: impl Fn(&[u8; 32]) -> Option<Arc<File>>,
-) -> LaneError {
-    let mut next = receiver.last().ok_or(LaneError::Closed);
-    loop {
-        if let Err(error) = next.and_then(|frame| send(&frame, asker, &find, &mut sender)) {
-            return error;
-        }
-        next = receiver.recv();
-    }
 }

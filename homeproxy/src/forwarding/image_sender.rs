@@ -64,7 +64,6 @@ pub(crate) fn send_image(
         template,
         has_high_descriptors: high_descriptors::has_high(deputy),
         runs_apart: deputy.sharing_parent().is_some() || deputy.host.is_near(),
-        is_wide: job.procfs.cpus.is_wide(deputy),
     };
     control::encode(&header, sender.begin())?;
     sender.queue(Kind::ImagePart, frame.request)?;

@@ -223,10 +223,7 @@ impl Server<'_> {
                 return large_calls::execute(thread, mailbox, call, make);
             }
             let base = thread.place.address + mailbox.data_offset();
-            let mut args = call.place(mailbox.data(), base);
-            job.procfs
-                .cpus
-                .redirect(&thread.deputy, call, (mailbox.data(), base), &mut args);
+            let args = call.place(mailbox.data(), base);
             let nr = u64::from(call.nr);
             let mut batch: Batch = smallvec![Call { nr, args }];
             batch.extend(procfs::probe(call, base));

@@ -5,7 +5,6 @@ use std::rc::Rc;
 use cluster::slots::Budget;
 use node::tools::{Kind, Special, Tool};
 
-use super::lineage::Lineage;
 use super::wish::Wish;
 use crate::accounting::idle_time::Cause;
 
@@ -18,7 +17,6 @@ pub(super) struct Change {
 
 #[derive(Clone, Default)]
 pub(super) struct Scope {
-    pub(super) lineage: Lineage,
     /// The user's number for a tool above.
     pub(super) limit: Option<u32>,
     /// The cores that a counter above was shown. The workers of a pool have to agree with their parent.

@@ -39,8 +39,6 @@ impl Parallelism {
     ) -> Invocation {
         let node = host.unwrap_or(HOME_NODE);
         let mut call = plan.call.clone();
-        let host_cpus = process.host_cpus.take().filter(|_| host.is_some());
-        let counts_itself = host_cpus.is_some() && self.number.is_none() && plan.is_in_budget;
         for (found, treatment) in &plan.tools {
             let Found { tool, line, .. } = found;
             let floor = plan.numbers.floor(tool);
@@ -55,9 +53,6 @@ impl Parallelism {
                 });
             }
             let number = match (*treatment, line.values(&tool.options).last()) {
-                _ if counts_itself && tool.kind == Kind::Counter => continue,
-                // It agrees with the affinity that the program has there.
-                (Treatment::Told(number), _) if host_cpus.is_some() => number.min(plan.most),
                 (Treatment::Told(number), _) => number,
                 (Treatment::All, Some(value)) if tool.kind == Kind::Runner => {
                     let word = &mut call.arguments[value.index];
@@ -141,8 +136,7 @@ impl Parallelism {
                     self.counters.node(pid, &mut call, number);
                 }
                 (Some(Special::Taskset), _) => {
-                    let real = host_cpus.as_ref().unwrap_or(&self.affinity);
-                    _ = counters::taskset(&mut call, line, number, real)
+                    _ = counters::taskset(&mut call, line, number, &self.affinity)
                 }
                 _ => tell_by_table(&mut call, found, number),
             }

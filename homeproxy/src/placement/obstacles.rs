@@ -16,7 +16,6 @@ use crate::tracer::Core;
 impl Placement {
     /// Tells the slots what keeps process `pid` where it is at present.
     pub(super) fn restrain(&mut self, core: &Core, pid: i32) {
-        let cpu = self.sampler.slots().usage(pid).unwrap_or_default().cpu;
         let is_bound = match core.deputy(pid) {
             Some(deputy) => deputy.clock.check().is_err(),
             None => core.bound(pid).is_some_and(|bound| bound.holds()),
@@ -26,7 +25,6 @@ impl Placement {
             (core.is_busy(pid), Why::InTransit),
             (is_bound, Why::Bound),
             (core.is_tied(pid), Why::Tied),
-            (self.named.keeps(core, pid, cpu), Why::Counted),
         ];
         let obstacle = obstacles
             .into_iter()

@@ -72,30 +72,15 @@ impl Placement {
 
     fn place_now(&mut self, core: &mut Core, program: Program) {
         let pid = program.pid();
-        let named = self
-            .parallelism
-            .as_mut()
-            .filter(|_| self.setup.named_host().is_some());
-        let nature = named.and_then(|all| all.judge(pid, pid == core.command()));
-        let wide = nature.and_then(|nature| self.named.judge(core, pid, nature));
         let birth = Birth {
             is_command: !core.has_started(),
             drives: self.parallelism.as_ref().is_some_and(|all| all.drives(pid)),
-            named_host: wide.as_ref().map(|(host, _)| node_id(host.node)),
             ..birth_of(&program)
         };
         let decision = self.sampler.executed(pid, &program.new, &birth);
         let decision = decision.or_else(|| self.sampler.take_start(pid, self.parallelism.as_ref()));
-        let at = match (decision.map(|it| it.why), wide, program.deputy()) {
-            (Some(Why::NamedHost), Some((host, name)), _) => {
-                self.named.start(pid, name, &host);
-                let cpus = self.cpus.allowed_on(&host);
-                if let Some(all) = &mut self.parallelism {
-                    all.counts_host(pid, cpus);
-                }
-                Some(Ok(host))
-            }
-            (Some(Why::Inherited), _, Some(deputy)) => Some(Ok(Arc::clone(&deputy.host))),
+        let at = match (decision.map(|it| it.why), program.deputy()) {
+            (Some(Why::Inherited), Some(deputy)) => Some(Ok(Arc::clone(&deputy.host))),
             _ => decision.and_then(|decision| self.place_of(pid, &decision)),
         };
         match at {

@@ -13,7 +13,7 @@ use sys::pidfd;
 use sys::proc_text::fdinfo::FdInfo;
 use sys::thread::lock;
 
-use crate::cpus::files::CpuFile;
+use crate::cpus::CpuFile;
 use crate::process::deputy::Deputy;
 use crate::process::parts::{AtHome, Fate, Part};
 

@@ -109,7 +109,7 @@ impl Answers {
         self.lacks_some || kind(&self.shown) != kind(&self.own)
     }
 
-    /// `pinned` returns the real answer if the thread knows the CPUs of this host: it has chosen one of them, or its process is wide.
+    /// `pinned` returns the real answer if the thread has chosen one of the CPUs of this host.
     pub(super) fn get(
         &self,
         leaf: u32,

@@ -326,7 +326,6 @@ impl Tracer {
             memory: ProcessMemory::arrive(image, self.held_locks(image), coherence),
             files: ProcessFiles::new(table, header.has_high_descriptors),
             keeps_statistics: supervisor.settings.stats,
-            is_wide: header.is_wide,
         };
         let process = Arc::new(Process::arrive(image, arrived));
         self.bodies.insert(image.pid, super::Body::new(&process));

@@ -240,13 +240,10 @@ fn the_circumstances_of_an_execve_come_before_slots() {
             ..Options::default()
         },
     );
-    let (guest, named) = (
-        Birth {
-            host: Some(HOST),
-            ..Birth::default()
-        },
-        NodeId(2),
-    );
+    let guest = Birth {
+        host: Some(HOST),
+        ..Birth::default()
+    };
     for (birth, expected) in [
         (guest, None),
         (
@@ -266,14 +263,6 @@ fn the_circumstances_of_an_execve_come_before_slots() {
         ),
         (
             Birth {
-                named_host: Some(named),
-                ..guest
-            },
-            Some((named, Why::NamedHost)),
-        ),
-        (
-            Birth {
-                named_host: Some(named),
                 has_filters: true,
                 ..guest
             },

@@ -94,10 +94,9 @@ impl Slots {
             self.put_back(pid);
             return None;
         };
-        let state = match why {
-            Why::NamedHost => State::Placed,
-            _ if birth.drives => State::Driver,
-            _ => State::Unplaced,
+        let state = match birth.drives {
+            true => State::Driver,
+            false => State::Unplaced,
         };
         self.set_state(pid, state, Some(now));
         self.note_start(pid, now);

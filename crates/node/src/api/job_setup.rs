@@ -123,17 +123,6 @@ pub struct Jobs {
     pub number: Option<u32>,
     /// The tools of the user's configuration.
     pub tools: Vec<Tool>,
-    /// `None`: the user has named no host, or several.
-    pub host: Option<NamedHost>,
-}
-
-/// The host on which the threaded programs of a job with `--jobs` run.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct NamedHost {
-    /// Its number.
-    pub node: u32,
-    /// A directory that the home proxy may make, for a copy of the host's topology. Its guard removes it.
-    pub directory: OsString,
 }
 
 /// When a job is saved, and where.
@@ -182,11 +171,6 @@ pub enum Right {
 }
 
 impl Setup {
-    /// The host for threaded programs, if the job has one.
-    pub fn named_host(&self) -> Option<&NamedHost> {
-        self.jobs.as_ref()?.host.as_ref()
-    }
-
     /// Whether the job ends by naming what has kept it from spreading.
     pub fn names_obstacles(&self) -> bool {
         self.best && self.cluster.is_some() && !self.quiet

@@ -124,8 +124,6 @@ pub struct ImageHeader {
     pub has_high_descriptors: bool,
     /// The process may map paged objects, even if it has none yet.
     pub runs_apart: bool,
-    /// The process sees the CPUs of this host.
-    pub is_wide: bool,
     /// For each file of the image, whether it is private: the host keeps its copy only in memory.
     pub are_files_private: Vec<bool>,
 }

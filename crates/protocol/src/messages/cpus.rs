@@ -8,8 +8,6 @@ use serde::{Deserialize, Serialize};
 pub const CPUS_MAX: u16 = 8192;
 /// Most bytes of an answer.
 pub const ANSWER_BYTES_MAX: u64 = 16 << 20;
-/// Most files of a topology.
-pub const TOPOLOGY_FILES_MAX: usize = 100_000;
 
 /// CPUs by their numbers.
 pub type CpuNumbers = BTreeSet<u16>;
@@ -19,8 +17,6 @@ pub type CpuNumbers = BTreeSet<u16>;
 pub struct HostCpus {
     /// The CPUs on which they run.
     pub usable: CpuNumbers,
-    /// How many of those a quota of CPU time keeps busy.
-    pub quota: Option<u16>,
     /// The online CPUs of the machine.
     pub online: CpuNumbers,
 }
@@ -28,21 +24,15 @@ pub struct HostCpus {
 /// The payload of [`Kind::AskCpus`](crate::Kind::AskCpus). Threads have their ids at home. The bytes of the answer are JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CpuQuestion {
-    /// The text of `/proc/cpuinfo`.
-    Description,
-    /// The lines of `/proc/stat` about CPUs, as one text.
-    Times,
-    /// Files below `/sys/devices/system/cpu`: a list of relative paths and contents.
-    Topology,
     /// The number of runnable threads of each of these processes: a list.
     Runnable(Vec<i32>),
-    /// Keeps a thread on some of the usable CPUs. The answer is `null`.
+    /// Keeps a thread that is about to arrive on some of the usable CPUs. The answer is `null`.
     Pin {
         /// The thread.
         tid: i32,
         /// If none of them is usable, the thread runs on all that are.
         cpus: CpuNumbers,
-        /// The number of its [body](super::control::BodyId), if that has yet to be made.
-        coming: Option<u64>,
+        /// The number of its [body](super::control::BodyId).
+        body: u64,
     },
 }

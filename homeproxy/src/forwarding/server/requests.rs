@@ -226,10 +226,6 @@ impl Server<'_> {
         thread.is_forking.store(false, Ordering::SeqCst);
         drop(births);
         *lock(&thread.newborn) = None;
-        if let Ok(child @ 1..) = i32::try_from(result) {
-            let parent = (thread.deputy.pid, thread.tid);
-            self.job.procfs.cpus.inherit(parent, child, is_thread);
-        }
         self.answer_call(frame, thread, (&call, ask), result, mailbox)
     }
 

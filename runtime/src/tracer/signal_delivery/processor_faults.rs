@@ -41,7 +41,7 @@ impl Tracer {
                 let lines = maps::read(outer.raw()).unwrap_or_default();
                 let _ = register_room::enlarge_stored(outer.raw(), std::iter::empty(), &lines);
             }
-            processor.answer(outer, thread.process.is_wide, (leaf, ecx), is_libc)
+            processor.answer(outer, (leaf, ecx), is_libc)
         };
         let is_mended = processor_faults::mend(outer.raw(), processor.faults(), answer)?;
         if is_mended {
