@@ -17,20 +17,69 @@ pub fn is_generated(kind: u64) -> bool {
     GENERATED.contains(&kind)
 }
 
-/// The file systems that only this kernel changes, so that leases and inotify report every change; each with its name in
-/// proc_pid_mountinfo(5). Except on tmpfs and overlayfs, the digests of files also rely on their times of change.
-const LOCAL: [(&str, u64); 10] = [
-    ("ext2", EXT),
-    ("ext3", EXT),
-    ("ext4", EXT),
-    ("xfs", 0x5846_5342),
-    ("btrfs", 0x9123_683e),
-    ("tmpfs", TMPFS),
-    ("f2fs", 0xf2f5_2010),
-    ("zfs", 0x2fc1_2fc1),
-    ("bcachefs", 0xca45_1a4e),
-    ("overlay", OVERLAYFS),
+/// What a kind of file system tells of changes. Every cache decides by this whether metadata can stand for content.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Class {
+    /// Only this kernel changes it, and each write sets a time of change that no program can choose.
+    Disk,
+    /// Only this kernel changes it, but a write through a mapping need not leave a time.
+    Memory,
+    /// Only this kernel changes it. Its times are those of its layers.
+    Overlay,
+    /// Other machines change it, too, but its times of change are true.
+    Network,
+    /// It cannot be written. Images that were built alike have equal inode numbers and times.
+    Image,
+    /// Its time of change can be set, or is made up: FAT and FUSE, among others.
+    Other,
+}
+
+/// Each kind with its name in proc_pid_mountinfo(5).
+const KINDS: [(&str, u64, Class); 19] = [
+    ("ext2", EXT, Class::Disk),
+    ("ext3", EXT, Class::Disk),
+    ("ext4", EXT, Class::Disk),
+    ("xfs", 0x5846_5342, Class::Disk),
+    ("btrfs", 0x9123_683e, Class::Disk),
+    ("f2fs", 0xf2f5_2010, Class::Disk),
+    ("zfs", 0x2fc1_2fc1, Class::Disk),
+    ("bcachefs", 0xca45_1a4e, Class::Disk),
+    ("tmpfs", TMPFS, Class::Memory),
+    ("overlay", OVERLAYFS, Class::Overlay),
+    ("nfs", 0x6969, Class::Network),
+    ("nfs4", 0x6969, Class::Network),
+    ("ceph", 0x00c3_6400, Class::Network),
+    ("lustre", 0x0bd0_0bd0, Class::Network),
+    ("gpfs", 0x4750_4653, Class::Network),
+    ("beegfs", 0x1983_0326, Class::Network),
+    ("squashfs", 0x7371_7368, Class::Image),
+    ("erofs", 0xe0f5_e1e2, Class::Image),
+    ("iso9660", 0x9660, Class::Image),
 ];
+
+impl Class {
+    /// Returns the class of a [`kind`].
+    pub fn of(kind: u64) -> Class {
+        let row = KINDS.iter().find(|(_, known, _)| *known == kind);
+        row.map_or(Class::Other, |(.., class)| *class)
+    }
+
+    /// The same by the name of the kind.
+    pub fn named(name: &str) -> Class {
+        let row = KINDS.iter().find(|(known, ..)| *known == name);
+        row.map_or(Class::Other, |(.., class)| *class)
+    }
+
+    /// Whether only this kernel changes it, so that leases and inotify report every change.
+    pub fn is_local(self) -> bool {
+        matches!(self, Class::Disk | Class::Memory | Class::Overlay)
+    }
+
+    /// Whether a change of content changes the times, too, once its pages are written back.
+    pub fn has_true_times(self) -> bool {
+        !matches!(self, Class::Memory | Class::Other)
+    }
+}
 
 /// Returns the kind of the file system of `file`.
 ///
@@ -42,18 +91,13 @@ pub fn kind(file: impl AsFd) -> io::Result<u64> {
 
 /// Whether only this kernel changes file systems of this kind.
 pub fn is_local(kind: u64) -> bool {
-    local_name(kind).is_some()
+    Class::of(kind).is_local()
 }
 
-/// Returns a name of such a kind.
-pub fn local_name(kind: u64) -> Option<&'static str> {
-    LOCAL
-        .iter()
-        .find(|(_, local)| *local == kind)
-        .map(|(name, _)| *name)
-}
-
-/// The same by the name of the kind.
-pub fn is_local_name(name: &str) -> bool {
-    LOCAL.iter().any(|(local, _)| *local == name)
+#[test]
+fn a_kind_has_one_class_by_name_and_by_number() {
+    for (name, kind, class) in KINDS {
+        assert_eq!((Class::named(name), Class::of(kind)), (class, class));
+    }
+    assert!(!Class::named("fuse.sshfs").has_true_times());
 }

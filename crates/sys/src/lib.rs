@@ -26,6 +26,7 @@ pub mod lease;
 pub mod limits;
 pub mod maps;
 pub mod memfd;
+pub mod mounts;
 pub mod orphan;
 pub mod page_map;
 pub mod patience;

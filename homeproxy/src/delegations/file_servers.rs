@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, TryRecvError};
 use std::time::{Duration, Instant};
 
-use sys::file_systems::is_local_name;
+use sys::file_systems::Class;
 use sys::proc_text::mountinfo;
 use sys::thread::SMALL_STACK_BYTES;
 
@@ -35,7 +35,9 @@ impl FileServers {
         if self.0.is_empty() {
             let server = |kind: &str| match kind {
                 "autofs" => Server::Automounter,
-                _ if is_local_name(kind) || ["proc", "sysfs", "devtmpfs"].contains(&kind) => {
+                _ if Class::named(kind).is_local()
+                    || ["proc", "sysfs", "devtmpfs"].contains(&kind) =>
+                {
                     Server::Local
                 }
                 _ => Server::AnswersUntil(Instant::now()),

@@ -6,7 +6,7 @@ use std::ffi::{CStr, CString, OsStr};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::time::{Duration, Instant};
 
-use sys::file_systems::is_local_name;
+use sys::file_systems::Class;
 use sys::proc_text::mountinfo;
 
 use super::file_servers::FileServers;
@@ -57,7 +57,7 @@ fn delegable(mount: &mountinfo::Mount) -> Option<Mount> {
         is_overlay: kind == "overlay",
         is_fuse: kind.starts_with("fuse"),
         is_automounter,
-        term: match is_local_name(kind) || is_automounter {
+        term: match Class::named(kind).is_local() || is_automounter {
             true => None,
             false => Some(super::network_mounts::term(
                 kind,

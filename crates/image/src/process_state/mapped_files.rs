@@ -66,7 +66,7 @@ impl FileIdentity {
         Ok(FileIdentity { path, ..self })
     }
 
-    /// Whether a host fetches only those parts of the file that its guests touch.
+    /// Whether the file is too large to be hashed, or copied to a host.
     pub fn is_large(&self) -> bool {
         self.bytes > FILE_BYTES_MAX
     }

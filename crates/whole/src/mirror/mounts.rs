@@ -1,21 +1,18 @@
 //! Home's mounts. One that has a server is asked nothing until a job touches it: that server may be silent.
 
-use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use foldhash::{HashMap, HashSet};
-use nix::poll::PollFlags;
 use replica::{Kind, Name, NodeId, Place, Rules, Space, Time, Update, Volume};
-use rustix::fs::{AtFlags, CWD, StatVfsMountFlags, StatxFlags};
+use rustix::fs::{AtFlags, CWD, StatVfsMountFlags};
 use rustix::io::{Errno, Result};
-use sys::file_systems;
+use sys::file_systems::{self, Class};
 use sys::proc_text::mountinfo;
 
 use super::Mirror;
 use super::status::Status;
-use crate::threads;
 use crate::view::{SHARED_MEMORY, is_of_container};
 
 /// Most mounts that a container gets, the shallowest first.
@@ -24,14 +21,11 @@ const MOUNTS_MAX: usize = 4096;
 const HIDING: [&str; 10] = [
     "autofs", "fuse", "vfat", "exfat", "ntfs", "cifs", "smb", "9p", "virtiofs", "afs",
 ];
-/// `STATX_MNT_ID_UNIQUE`, since Linux 6.8.
-const UNIQUE_ID: StatxFlags = StatxFlags::from_bits_retain(0x4000);
 
 pub(super) struct Mounts {
     /// The directory that the replica takes for the root.
     top: PathBuf,
-    /// Reports that a file system has been mounted or unmounted, proc_pid_mounts(5).
-    events: Option<File>,
+    table: Option<sys::mounts::Table>,
     /// The kernel's ids are used again, so each mounting gets a serial number.
     serials: HashMap<u64, u64>,
     by_serial: HashMap<u64, Mount>,
@@ -68,53 +62,39 @@ fn has_option(options: &str, wanted: &str) -> bool {
 }
 
 fn unique_id(line: &mountinfo::Mount) -> Option<u64> {
-    let flags = AtFlags::STATX_DONT_SYNC | AtFlags::NO_AUTOMOUNT | AtFlags::SYMLINK_NOFOLLOW;
-    let ask = |wanted| rustix::fs::statx(CWD, &line.point, flags, wanted).ok();
     // Another mount may cover it.
-    ask(StatxFlags::MNT_ID).filter(|found| found.stx_mnt_id == line.id)?;
-    let found = ask(UNIQUE_ID).filter(|found| found.stx_mask & UNIQUE_ID.bits() != 0)?;
-    Some(found.stx_mnt_id)
+    sys::mounts::id_at(&line.point).filter(|id| *id == line.id)?;
+    sys::mounts::lasting_id(CWD, &line.point)
 }
 
 impl Mount {
-    fn new(kind: &str, line: Option<mountinfo::Mount>, unique_id: Option<u64>) -> Mount {
-        let is_local = file_systems::is_local_name(kind);
-        let rules = match kind {
-            "overlay" => Rules::Overlay,
-            _ if is_local => Rules::Local,
-            "nfs" | "nfs4" | "ceph" | "lustre" | "gpfs" | "beegfs" => Rules::Network,
-            _ => Rules::Unknown,
+    fn new(class: Class, line: Option<mountinfo::Mount>, unique_id: Option<u64>) -> Mount {
+        let kind = line.as_ref().map_or("", |line| &line.kind);
+        let is_local = class.is_local();
+        let rules = match class {
+            Class::Disk | Class::Memory => Rules::Local,
+            Class::Overlay => Rules::Overlay,
+            Class::Network => Rules::Network,
+            Class::Image | Class::Other => Rules::Unknown,
         };
-        let is_in_memory = kind == "tmpfs";
         // Images that were built alike have equal inode numbers and times, and so have layers.
         let is_disk = rules == Rules::Local
             && line
                 .as_ref()
                 .is_some_and(|line| !line.source.starts_with("/dev/loop"));
-        let of_mounting = |id: u64| {
-            let boot = sys::proc_text::read("/proc/sys/kernel/random/boot_id").ok()?;
-            let digest = blake3::hash(format!("{boot} {id}").as_bytes());
-            digest
-                .as_bytes()
-                .first_chunk()
-                .copied()
-                .map(u64::from_le_bytes)
-        };
         Mount {
             volume: Volume {
                 rules,
-                is_in_memory,
+                is_in_memory: class == Class::Memory,
                 has_unlisted_names: HIDING.iter().any(|start| kind.starts_with(start))
                     && kind != "fuse.sshfs",
-                // Others lack a true ctime, and on tmpfs a write through a mapping need not set it.
-                has_true_versions: !is_in_memory
-                    && (rules != Rules::Unknown || matches!(kind, "squashfs" | "erofs")),
+                has_true_versions: class.has_true_times(),
                 ..Volume::default()
             },
             token: if is_disk {
                 0
             } else {
-                unique_id.and_then(of_mounting).unwrap_or_else(random)
+                unique_id.unwrap_or_else(random)
             },
             is_local,
             is_touched: is_local,
@@ -140,7 +120,7 @@ impl Mounts {
     pub(super) fn new(top: &Path) -> Mounts {
         let mut mounts = Mounts {
             top: top.to_owned(),
-            events: File::open("/proc/self/mounts").ok(),
+            table: sys::mounts::Table::open().ok(),
             serials: HashMap::default(),
             by_serial: HashMap::default(),
             last_serial: 0,
@@ -168,7 +148,7 @@ impl Mounts {
         let (lines, mut former) = (mountinfo::own(), std::mem::take(&mut self.serials));
         let served = lines
             .iter()
-            .filter(|line| !file_systems::is_local_name(&line.kind));
+            .filter(|line| !Class::named(&line.kind).is_local());
         let served = HashSet::from_iter(served.map(|line| line.point.clone()));
         for line in lines
             .into_iter()
@@ -189,7 +169,12 @@ impl Mounts {
                     mount.line = Some(line);
                     self.serials.insert(id, serial);
                 }
-                None => _ = self.add(id, Mount::new(&line.kind.clone(), Some(line), unique_id)),
+                None => {
+                    _ = self.add(
+                        id,
+                        Mount::new(Class::named(&line.kind), Some(line), unique_id),
+                    )
+                }
             }
         }
         former.retain(|id, serial| {
@@ -203,11 +188,7 @@ impl Mounts {
 
     /// Returns whether mounts have changed since the last call.
     pub(super) fn take_change(&mut self) -> bool {
-        let events = [self
-            .events
-            .as_ref()
-            .map(|file| (file.as_fd(), PollFlags::POLLPRI))];
-        if !threads::poll(events, Some(std::time::Duration::ZERO))[0].is_empty() {
+        if self.table.as_ref().is_some_and(|table| table.take_change()) {
             self.reload();
         }
         std::mem::take(&mut self.has_changed)
@@ -248,10 +229,8 @@ impl Mounts {
             self.reload();
         }
         let serial = self.serials.get(&id).copied().unwrap_or_else(|| {
-            let kind = file_systems::kind(near)
-                .ok()
-                .and_then(file_systems::local_name);
-            self.add(id, Mount::new(kind.unwrap_or_default(), None, None))
+            let class = file_systems::kind(near).map_or(Class::Other, Class::of);
+            self.add(id, Mount::new(class, None, None))
         });
         status.identity.mount = serial;
         if self

@@ -9,7 +9,7 @@
 //!
 //! | required of the first | because otherwise |
 //! |---|---|
-//! | its file system is [timed](is_timed) or in [`IMAGES`] | a write through a mapping leaves no time (tmpfs), or the time of change can be set or is made up (FAT, FUSE) |
+//! | its file system [has true times](Class::has_true_times) | a write through a mapping leaves no time (tmpfs), or the time of change can be set or is made up (FAT, FUSE) |
 //! | on overlayfs, its layer is on a disk | likewise |
 //! | it has not changed for [`SETTLED`] | a write may be under way, or fall into the same tick of the clock |
 //! | its pages are written back | a store into a dirty page leaves no time |
@@ -26,24 +26,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{LazyLock, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use rustix::fs::{AtFlags, StatxFlags};
-use sys::file_systems::{self, OVERLAYFS, TMPFS};
+use sys::file_systems::{self, Class};
+use sys::mounts;
 use sys::thread::lock;
-
-/// `f_type` of the network file systems that are [timed](is_timed), statfs(2).
-const TIMED_REMOTE: &[u64] = &[
-    0x6969,      // NFS
-    0x00c3_6400, // CephFS
-    0x0bd0_0bd0, // Lustre
-    0x4750_4653, // GPFS
-];
-/// The same of those that cannot be written.
-const IMAGES: &[u64] = &[
-    0x7371_7368, // SquashFS
-    0xe0f5_e1e2, // EROFS
-    0x9660,      // ISO 9660
-];
 
 /// Twice the time after which the kernel writes a page back (vm.dirty_expire_centisecs), so that [`proves_content`] seldom has to.
 const SETTLED: Duration = Duration::from_secs(60);
@@ -139,62 +124,44 @@ pub(super) fn proves_content(
         return times_show_writes(file);
     }
     // ZFS and the network file systems, which stamp a store late, show no extents or give no leases.
-    let kind = file_systems::kind(file).unwrap_or(0);
     let stamps_at_once = version.changed.1 != 0
-        && (kind == OVERLAYFS || is_timed(kind))
+        && matches!(
+            class_of(file),
+            Class::Overlay | Class::Disk | Class::Network
+        )
         && sys::files::has_extents(file.as_fd());
     version.age() >= TICK && stamps_at_once && is_unwritten()
 }
 
-/// Whether every write on such a file system sets a time of change that no program can choose.
-fn is_timed(kind: u64) -> bool {
-    file_systems::is_local(kind) && ![TMPFS, OVERLAYFS].contains(&kind)
-        || TIMED_REMOTE.contains(&kind)
+fn class_of(file: &File) -> Class {
+    file_systems::kind(file).map_or(Class::Other, Class::of)
 }
 
 fn times_show_writes(file: &File) -> bool {
     let is_written_back = || sys::files::write_back(file.as_fd()).is_ok();
-    match file_systems::kind(file) {
-        Ok(OVERLAYFS) => is_written_back(),
-        Ok(kind) if is_timed(kind) => {
+    match class_of(file) {
+        Class::Overlay => is_written_back(),
+        Class::Disk | Class::Network => {
             // Those that do not know the request write back when they are asked for the times, or within [`SETTLED`].
             is_written_back();
             true
         }
-        kind => kind.is_ok_and(|kind| IMAGES.contains(&kind)),
+        class => class.has_true_times(),
     }
 }
 
 /// Returns a number for the mount of `file`. Before Linux 6.8 the kernel uses its own again, so that this one is good
 /// only within this process, and until the next mount or unmount.
 fn mount_of(file: &File) -> u64 {
-    /// `STATX_MNT_ID_UNIQUE`.
-    const UNIQUE: StatxFlags = StatxFlags::from_bits_retain(0x4000);
-    static BOOT: LazyLock<Option<u64>> = LazyLock::new(|| {
-        let id = sys::proc_text::read("/proc/sys/kernel/random/boot_id").ok()?;
-        let hash = blake3::hash(id.as_bytes());
-        hash.as_bytes()
-            .first_chunk()
-            .copied()
-            .map(u64::from_le_bytes)
-    });
-    let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
-    match (rustix::fs::statx(file, c"", flags, UNIQUE), *BOOT) {
-        (Ok(found), Some(boot)) if found.stx_mask & UNIQUE.bits() != 0 => boot ^ found.stx_mnt_id,
-        _ => unique(changes_of_mounts()),
-    }
+    mounts::lasting_id(file, "".as_ref()).unwrap_or_else(|| unique(changes_of_mounts()))
 }
 
 /// Counts the changes of the mount table, proc_pid_mounts(5). If it cannot be watched, each call counts as one.
 fn changes_of_mounts() -> u64 {
-    static TABLE: LazyLock<Mutex<(Option<File>, u64)>> =
-        LazyLock::new(|| Mutex::new((File::open("/proc/self/mounts").ok(), 0)));
+    static TABLE: LazyLock<Mutex<(Option<mounts::Table>, u64)>> =
+        LazyLock::new(|| Mutex::new((mounts::Table::open().ok(), 0)));
     let (table, count) = &mut *lock(&*TABLE);
-    let is_same = table.as_ref().is_some_and(|table| {
-        let changed = PollFd::new(table.as_fd(), PollFlags::POLLPRI);
-        poll(&mut [changed], PollTimeout::ZERO) == Ok(0)
-    });
-    *count += u64::from(!is_same);
+    *count += u64::from(table.as_ref().is_none_or(mounts::Table::take_change));
     *count
 }
 
