@@ -8,7 +8,6 @@ mod file_servers;
 pub(crate) mod files;
 pub(crate) mod history;
 pub(crate) mod idle;
-mod inotify_seats;
 mod mounts;
 mod network_mounts;
 mod notifier;

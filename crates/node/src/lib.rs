@@ -17,6 +17,7 @@
 //! | `listen.rs` | listening to other nodes |
 //! | `privacy.rs` | which files a host gets only on demand, and never keeps |
 //! | `probes.rs` | what the daemons know of a silent host |
+//! | `watches.rs` | watching home's files, within the user's limits |
 //! | `release.rs` | what to upgrade where releases of Homenode differ |
 //! | `supervisor_process.rs` | starting a runtime |
 //! | `resources/memory.rs`, `resources/cgroup.rs` | the node's memory: its limit, the free part, its growth |
@@ -43,3 +44,4 @@ pub mod ssh_hosts;
 pub mod supervisor_process;
 pub mod token_pipes;
 pub mod tools;
+pub mod watches;

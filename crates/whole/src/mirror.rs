@@ -58,7 +58,7 @@ struct Known {
     is_writable: bool,
     /// See [`replica::Attr::token`].
     token: u64,
-    watch: Option<i32>,
+    watch: Option<node::watches::Watch>,
     epoch: u32,
     /// The epoch of home's last change of the content. A job that has seen only an earlier one is in conflict with it.
     written: u32,

@@ -17,9 +17,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use image::process_state::mapped_files::{self, Digests};
 use nix::errno::Errno;
-use nix::sys::inotify::{AddWatchFlags as Events, WatchDescriptor};
 use nix::unistd::{AccessFlags, Whence, access, geteuid, lseek};
 use node::privacy::Privacy;
+use node::watches::{Events, Watch};
 use sys::limits;
 use vfs::attrs::{Attrs, MASK};
 use vfs::listing::{Listing, may_be_hidden};
@@ -87,7 +87,7 @@ enum OnOpen {
 
 struct Watched {
     path: CString,
-    watch: WatchDescriptor,
+    watch: Watch,
     /// The attributes that were last read, whether they are delegated or not. [`Files::judge`] compares the file with them.
     attrs: Attrs,
     on_open: OnOpen,
@@ -105,7 +105,7 @@ pub(crate) struct Files {
     /// Directories below which no path is delegated.
     pub(super) excluded: Vec<PathBuf>,
     watched: HashMap<DelegationId, Watched>,
-    by_watch: HashMap<WatchDescriptor, Vec<DelegationId>>,
+    by_watch: HashMap<Watch, Vec<DelegationId>>,
     /// A guest may have these open before its deputy has, which has to get the very same file.
     open: HashMap<DelegationId, Arc<File>>,
     /// For each idle descriptor its [`Readiness`].
@@ -320,7 +320,7 @@ impl Files {
         })
     }
 
-    fn release_watch(&mut self, watch: WatchDescriptor, id: DelegationId) {
+    fn release_watch(&mut self, watch: Watch, id: DelegationId) {
         let users = self.by_watch.entry(watch).or_default();
         users.retain(|user| *user != id);
         if users.is_empty() {

@@ -1,7 +1,6 @@
-//! The kernel's reports of changes: inotify(7) for files, `/proc/self/mountinfo` for mounts, and epoll(7) for idle descriptors.
+//! The kernel's reports of changes: inotify(7) for files, the mount table for mounts, and epoll(7) for idle descriptors.
 
 use std::ffi::CStr;
-use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Mutex;
@@ -9,34 +8,26 @@ use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
-use nix::sys::inotify::{
-    AddWatchFlags as Events, InitFlags, Inotify, InotifyEvent, WatchDescriptor,
-};
+use node::watches::{Event, Events, Watch, Watcher};
+use sys::mounts::Table;
 use sys::thread::lock;
-
-use super::inotify_seats::{self, Seat};
-
-/// Most jobs of one user that watch at a time. The user's own programs need the rest of fs.inotify.max_user_instances.
-const JOBS_MAX: usize = 64;
-const WATCHES_MIN: usize = 32;
 
 /// Has a lock of its own, so that a reply waits for the examination of a file only if there are events.
 #[derive(Default)]
 pub(super) struct Notifier(Mutex<Option<State>>);
 
 struct State {
-    inotify: Inotify,
-    mounts: File,
+    inotify: Watcher,
+    mounts: Table,
     idle: Epoll,
     reports: Reports,
     /// Reports have been taken whose recalls are not queued yet.
     is_handling: bool,
-    _seat: Seat,
 }
 
 #[derive(Default)]
 pub(super) struct Reports {
-    pub(super) events: Vec<InotifyEvent>,
+    pub(super) events: Vec<Event>,
     pub(super) have_mounts_changed: bool,
     /// Delegations of descriptors that have become ready.
     pub(super) ready: Vec<u64>,
@@ -45,14 +36,14 @@ pub(super) struct Reports {
 /// Wakes a thread when something may have changed.
 pub(super) struct Alarm {
     inotify: OwnedFd,
-    mounts: File,
+    mounts: Table,
     idle: OwnedFd,
 }
 
-fn wait(inotify: &impl AsFd, mounts: &File, idle: &OwnedFd, timeout: PollTimeout) -> [bool; 3] {
+fn wait(inotify: &impl AsFd, mounts: &Table, idle: &OwnedFd, timeout: PollTimeout) -> [bool; 3] {
     let mut all = [
         PollFd::new(inotify.as_fd(), PollFlags::POLLIN),
-        PollFd::new(mounts.as_fd(), PollFlags::POLLPRI),
+        mounts.event(),
         PollFd::new(idle.as_fd(), PollFlags::POLLIN),
     ];
     while poll(&mut all, timeout) == Err(nix::Error::EINTR) {}
@@ -79,12 +70,8 @@ impl State {
                 .extend(ready[..count].iter().map(EpollEvent::data));
         }
         self.reports.have_mounts_changed |= have_mounts_changed;
-        // Bounded: a program at home may make events as fast as they are read.
-        for _ in 0..if has_events { 512 } else { 0 } {
-            let Ok(events) = self.inotify.read_events() else {
-                break;
-            };
-            self.reports.events.extend(events);
+        if has_events {
+            self.reports.events.extend(self.inotify.read());
         }
         self.reports.have_mounts_changed
             || !self.reports.events.is_empty()
@@ -93,32 +80,25 @@ impl State {
 }
 
 impl Notifier {
-    /// Begins to watch. Returns how many watches the job may have: all jobs together take half of the user's.
+    /// Begins to watch. Returns how many watches the job may have.
     pub(super) fn begin(&self) -> io::Result<(Alarm, usize)> {
-        let (seat, place) = inotify_seats::take("watches", JOBS_MAX)?;
-        let allowed: usize = fs::read_to_string("/proc/sys/fs/inotify/max_user_watches")?
-            .trim()
-            .parse()
-            .unwrap_or(0);
-        let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
-        let mounts = || File::open("/proc/self/mountinfo");
+        let inotify = Watcher::new()?;
+        let share = inotify.share;
         let idle = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         let alarm = Alarm {
             inotify: inotify.as_fd().try_clone_to_owned()?,
-            mounts: mounts()?,
+            mounts: Table::open()?,
             idle: idle.0.try_clone()?,
         };
         let state = State {
             inotify,
-            mounts: mounts()?,
+            mounts: Table::open()?,
             idle,
             reports: Reports::default(),
             is_handling: false,
-            _seat: seat,
         };
         *lock(&self.0) = Some(state);
-        let share = allowed / 2 / ((place + 1) * (place + 2));
-        Ok((alarm, WATCHES_MIN.max(share)))
+        Ok((alarm, share))
     }
 
     pub(super) fn end(&self) {
@@ -138,16 +118,14 @@ impl Notifier {
     }
 
     /// Adds `events` to the watch of `path`.
-    pub(super) fn watch(&self, path: &CStr, events: Events) -> Option<WatchDescriptor> {
-        let events = events | Events::from_bits_retain(libc::IN_MASK_ADD);
-        lock(&self.0).as_ref()?.inotify.add_watch(path, events).ok()
+    pub(super) fn watch(&self, path: &CStr, events: Events) -> Option<Watch> {
+        lock(&self.0).as_ref()?.inotify.add(path, events)
     }
 
-    pub(super) fn unwatch(&self, watch: WatchDescriptor) {
-        // EINVAL: the file is gone.
+    pub(super) fn unwatch(&self, watch: Watch) {
         lock(&self.0)
-            .as_ref()
-            .map(|state| state.inotify.rm_watch(watch));
+            .iter()
+            .for_each(|state| state.inotify.remove(watch));
     }
 
     /// Has `id` reported once, when the epoll `set` is ready.

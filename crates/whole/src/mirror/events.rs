@@ -2,9 +2,9 @@
 //! differences that the mirror finds decide whether there is one, and inotify's masks only decide which.
 
 use foldhash::HashMap;
+use node::watches::Events;
 use replica::event::{Action, Event, Subject};
 use replica::{Kind, NodeId, Place, Update};
-use rustix::fs::inotify::ReadFlags;
 
 use super::Mirror;
 
@@ -29,7 +29,7 @@ enum Finding {
 pub(super) struct Findings {
     all: Vec<Option<Finding>>,
     /// What inotify has reported of each name.
-    pub(super) masks: HashMap<Place, ReadFlags>,
+    pub(super) masks: HashMap<Place, Events>,
 }
 
 struct Narration<'a> {
@@ -51,12 +51,12 @@ impl Narration<'_> {
         });
     }
 
-    fn mask(&self, place: &Place) -> ReadFlags {
+    fn mask(&self, place: &Place) -> Events {
         self.findings
             .masks
             .get(place)
             .copied()
-            .unwrap_or(ReadFlags::empty())
+            .unwrap_or(Events::empty())
     }
 
     /// Adds the events of the finding with this `index`. A file leaves its name before another file takes it.
@@ -96,11 +96,11 @@ impl Narration<'_> {
     fn tell_name(&mut self, place: &Place, former: Option<Subject>, present: Option<Subject>) {
         let mask = self.mask(place);
         let from = present.and_then(|(id, _)| self.departures.get(&id).cloned());
-        let is_moved = present.is_some() && (from.is_some() || mask.contains(ReadFlags::MOVED_TO));
+        let is_moved = present.is_some() && (from.is_some() || mask.contains(Events::IN_MOVED_TO));
         let mut former = former.filter(|(id, _)| !self.arrivals.contains_key(id));
-        let was_freed = mask.intersects(ReadFlags::MOVED_FROM | ReadFlags::DELETE);
+        let was_freed = mask.intersects(Events::IN_MOVED_FROM | Events::IN_DELETE);
         match former.take_if(|_| was_freed || !is_moved) {
-            Some(file) if was_freed && !mask.contains(ReadFlags::DELETE) => {
+            Some(file) if was_freed && !mask.contains(Events::IN_DELETE) => {
                 self.add(file, place, Action::MovedOut)
             }
             Some(file) => self.tell_removal(file, place),
@@ -161,8 +161,8 @@ impl Narration<'_> {
         };
         let mask = self.mask(&place);
         let reported = [
-            (ReadFlags::MODIFY, Action::Written),
-            (ReadFlags::ATTRIB, Action::Touched),
+            (Events::IN_MODIFY, Action::Written),
+            (Events::IN_ATTRIB, Action::Touched),
         ];
         let mut actions = Vec::from_iter(
             reported

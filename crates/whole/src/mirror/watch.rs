@@ -1,31 +1,29 @@
 //! Finding home's own changes. inotify reports most. The others are found by a stat: before a job starts, before input
 //! crosses, and now and then.
 
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 
 use foldhash::{HashMap, HashSet};
+use node::watches::{Events, Watch, Watcher};
 use replica::{Kind, Name, NodeId, Place};
-use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Result;
 
 use super::{Mirror, by_proc};
 
-/// Part of the user's limit of watches that is taken for directories. Editors need theirs, too.
-const WATCHES_PART: usize = 2;
-const OF_FILES: WatchFlags = WatchFlags::MODIFY
-    .union(WatchFlags::ATTRIB)
-    .union(WatchFlags::CLOSE_WRITE);
-const OF_DIRECTORIES: WatchFlags = OF_FILES
-    .union(WatchFlags::CREATE)
-    .union(WatchFlags::DELETE)
-    .union(WatchFlags::MOVE)
-    .union(WatchFlags::EXCL_UNLINK);
+const OF_FILES: Events = Events::IN_MODIFY
+    .union(Events::IN_ATTRIB)
+    .union(Events::IN_CLOSE_WRITE);
+const OF_DIRECTORIES: Events = OF_FILES
+    .union(Events::IN_CREATE)
+    .union(Events::IN_DELETE)
+    .union(Events::IN_MOVE)
+    .union(Events::from_bits_retain(libc::IN_EXCL_UNLINK));
 
 pub(super) struct Watches {
     /// `None`: the user has used up the instances.
-    inotify: Option<OwnedFd>,
+    inotify: Option<Watcher>,
     /// A file that is mounted twice has one watch.
-    watched: HashMap<i32, Vec<NodeId>>,
+    watched: HashMap<Watch, Vec<NodeId>>,
     /// The watches that directories have, and most that they get. Other files get half as many.
     directories: usize,
     directories_max: usize,
@@ -40,26 +38,23 @@ pub(super) struct Watches {
 
 /// What inotify has reported.
 #[derive(Default)]
-struct Events {
+struct Reports {
     places: Vec<Place>,
     files: HashSet<NodeId>,
     /// All that has happened to each of those names.
-    masks: HashMap<Place, ReadFlags>,
+    masks: HashMap<Place, Events>,
     unmounted: HashSet<NodeId>,
     has_overflown: bool,
 }
 
 impl Watches {
     pub(super) fn new() -> Watches {
-        let limit = sys::proc_text::read("/proc/sys/fs/inotify/max_user_watches").ok();
+        let inotify = Watcher::new().ok();
         Watches {
-            inotify: inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok(),
+            directories_max: inotify.as_ref().map_or(0, |watcher| watcher.share),
+            inotify,
             watched: HashMap::default(),
             directories: 0,
-            directories_max: limit
-                .and_then(|limit| limit.trim().parse().ok())
-                .unwrap_or(8192)
-                / WATCHES_PART,
             unwatched: HashSet::default(),
             remote: HashSet::default(),
             audited: HashSet::default(),
@@ -69,14 +64,11 @@ impl Watches {
 
     /// Whether directories that nobody has asked for may be watched.
     pub(super) fn has_room(&self) -> bool {
-        self.inotify.is_some()
-            && self.directories < self.directories_max / 2
-            && self.unwatched.len() < self.directories
+        self.directories < self.directories_max / 2 && self.unwatched.len() < self.directories
     }
 
     fn has_room_for_file(&self) -> bool {
-        self.inotify.is_some()
-            && self.watched.len().saturating_sub(self.directories) < self.directories_max / 2
+        self.watched.len().saturating_sub(self.directories) < self.directories_max / 2
     }
 
     pub(super) fn forget(&mut self, id: NodeId) {
@@ -84,39 +76,32 @@ impl Watches {
         self.exposed.remove(&id);
     }
 
-    fn add(&mut self, id: NodeId, file: &OwnedFd, events: WatchFlags) -> Option<i32> {
-        let watch = inotify::add_watch(self.inotify.as_ref()?, by_proc(file), events).ok()?;
+    fn add(&mut self, id: NodeId, file: &OwnedFd, events: Events) -> Option<Watch> {
+        let watch = self.inotify.as_ref()?.add(&by_proc(file), events)?;
         self.watched.entry(watch).or_default().push(id);
         Some(watch)
     }
 
-    fn read(&self) -> Events {
-        let mut all = Events::default();
-        let Some(inotify) = &self.inotify else {
-            return all;
-        };
-        let mut room = [std::mem::MaybeUninit::uninit(); 8192];
-        let mut events = inotify::Reader::new(inotify, &mut room);
-        // A writer that never pauses must not keep this loop going: the kernel's queue has fewer events.
-        for _ in 0..1 << 20 {
-            let Ok(event) = events.next() else { break };
-            all.has_overflown |= event.events().contains(ReadFlags::QUEUE_OVERFLOW);
+    fn read(&self) -> Reports {
+        let mut all = Reports::default();
+        for event in self.inotify.iter().flat_map(Watcher::read) {
+            all.has_overflown |= event.mask.contains(Events::IN_Q_OVERFLOW);
             let name = event
-                .file_name()
-                .and_then(|name| Name::new(name.to_bytes()));
-            for id in self.watched.get(&event.wd()).into_iter().flatten().copied() {
+                .name
+                .and_then(|name| Name::new(name.as_encoded_bytes()));
+            for id in self.watched.get(&event.wd).into_iter().flatten().copied() {
                 all.files.insert(id);
                 all.unmounted
-                    .extend(event.events().contains(ReadFlags::UNMOUNT).then_some(id));
+                    .extend(event.mask.contains(Events::IN_UNMOUNT).then_some(id));
                 if let Some(name) = name.clone() {
                     let mask =
                         all.masks
                             .entry(Place { dir: id, name })
                             .or_insert_with_key(|place| {
                                 all.places.push(place.clone());
-                                ReadFlags::empty()
+                                Events::empty()
                             });
-                    *mask |= event.events();
+                    *mask |= event.mask;
                 }
             }
         }
@@ -127,7 +112,12 @@ impl Watches {
 impl Mirror {
     /// Returns a descriptor that is readable when [`catch_up`](Self::catch_up) has work.
     pub(crate) fn events(&self) -> Option<OwnedFd> {
-        self.watches.inotify.as_ref()?.try_clone().ok()
+        self.watches
+            .inotify
+            .as_ref()?
+            .as_fd()
+            .try_clone_to_owned()
+            .ok()
     }
 
     /// Records that jobs use these files.
@@ -183,14 +173,13 @@ impl Mirror {
         ids.retain(|other| *other != id);
         if let Some(inotify) = self.watches.inotify.as_ref().filter(|_| ids.is_empty()) {
             self.watches.watched.remove(&watch);
-            // EINVAL: the kernel has removed it with its file.
-            let _ = inotify::remove_watch(inotify, watch);
+            inotify.remove(watch);
         }
     }
 
     /// Tells the replica of all changes that inotify has reported.
     pub(crate) fn catch_up(&mut self) {
-        let Events {
+        let Reports {
             mut places,
             files,
             masks,
@@ -221,7 +210,7 @@ impl Mirror {
         files.into_iter().for_each(|id| _ = self.restat(id));
         let closed = masks
             .iter()
-            .filter(|(_, mask)| mask.contains(ReadFlags::CLOSE_WRITE));
+            .filter(|(_, mask)| mask.contains(Events::IN_CLOSE_WRITE));
         let closed = Vec::from_iter(closed.filter_map(|(place, _)| self.entry(place)?));
         self.findings.masks.extend(masks);
         for id in closed.into_iter().filter(|id| !closed_here.contains(id)) {
