@@ -17,6 +17,7 @@
 //! | `listen.rs` | listening to other nodes |
 //! | `privacy.rs` | which files a host gets only on demand, and never keeps |
 //! | `probes.rs` | what the daemons know of a silent host |
+//! | `history.rs` | what programs have used the last time |
 //! | `watches.rs` | watching home's files, within the user's limits |
 //! | `release.rs` | what to upgrade where releases of Homenode differ |
 //! | `supervisor_process.rs` | starting a runtime |
@@ -31,6 +32,7 @@ pub mod at_once;
 pub mod cache;
 pub mod compilers;
 pub mod config_file;
+pub mod history;
 pub mod host_timeout;
 pub mod lacks;
 pub mod linger;

@@ -6,12 +6,11 @@
 
 use std::collections::HashSet;
 use std::fs;
-use std::io::Read;
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use node::cache::Store;
+use node::history::Histories;
 use protocol::messages::batch;
 use sys::thread::{SMALL_STACK_BYTES, lock};
 use vfs::messages::Want;
@@ -20,8 +19,6 @@ use vfs::path::{self, PATH_MAX};
 use super::Delegations;
 use crate::hosts::Host;
 
-/// Size limit of the histories of a user, together with the digests.
-const STORED_BYTES_MAX: u64 = 128 << 20;
 /// Most programs of a job, and most bytes of paths that it records.
 const PROGRAMS_MAX: usize = 1024;
 const BYTES_MAX: usize = 16 << 20;
@@ -35,7 +32,7 @@ const START_PATHS: usize = 2 * AT_ONCE;
 const PAUSE: std::time::Duration = std::time::Duration::from_micros(50);
 
 pub(crate) struct History {
-    store: Option<Store>,
+    store: Option<Histories>,
     state: Mutex<State>,
 }
 
@@ -108,19 +105,10 @@ fn encode(program: &Program, count: usize) -> Vec<u8> {
 impl History {
     /// The history that is kept in `directory`.
     pub(crate) fn new(directory: Option<&Path>) -> History {
-        let store = directory
-            .and_then(|directory| Store::open(directory.join("programs"), STORED_BYTES_MAX));
         History {
-            store,
+            store: directory.and_then(Histories::open),
             state: Mutex::default(),
         }
-    }
-
-    fn load(&self, key: &[u8; 32]) -> Option<Vec<u8>> {
-        let mut bytes = Vec::new();
-        let mut file = self.store.as_ref()?.get(key)?.take(2 * BYTES_MAX as u64);
-        file.read_to_end(&mut bytes).ok()?;
-        Some(bytes)
     }
 
     /// Begins to grant `host` what the program that process `pid` has just executed, or `has_moved` with, used the last time. Returns the
@@ -132,7 +120,8 @@ impl History {
         pid: i32,
         has_moved: bool,
     ) -> Option<u32> {
-        let program = self.store.as_ref().and_then(|_| identify(pid, has_moved))?;
+        let store = self.store.as_ref()?;
+        let program = identify(pid, has_moved)?;
         let (key, start, cwd) = (program.key, program.start, program.cwd.clone());
         let mut state = lock(&self.state);
         let all = &mut state.programs;
@@ -150,8 +139,8 @@ impl History {
         if !hosts.contains(&host.number) {
             hosts.push(host.number);
             drop(state);
-            let of_start = || self.load(&start?).filter(|_| is_first);
-            let parts = self
+            let of_start = || store.load(&start?).filter(|_| is_first);
+            let parts = store
                 .load(&key)
                 .or_else(of_start)
                 .and_then(|bytes| batch::decode(&bytes).ok());
@@ -175,29 +164,17 @@ impl History {
 
     /// Saves what has been recorded.
     pub(crate) fn save(&self) {
+        let Some(store) = &self.store else { return };
         let mut started = HashSet::new();
         for program in &mut lock(&self.state).programs {
             let count = program.used.len();
             if count < PATHS_MIN || std::mem::replace(&mut program.saved, count) == count {
                 continue;
             }
-            self.replace(&program.key, &encode(program, count));
+            store.replace(&program.key, &encode(program, count));
             if let Some(start) = program.start.filter(|start| started.insert(*start)) {
-                self.replace(&start, &encode(program, START_PATHS));
+                store.replace(&start, &encode(program, START_PATHS));
             }
-        }
-    }
-
-    fn replace(&self, key: &[u8; 32], bytes: &[u8]) {
-        let Some(store) = &self.store else { return };
-        let before = self.load(key);
-        if before.as_deref() != Some(bytes) {
-            store.remove(key);
-            store.put(key, bytes);
-        }
-        // Now and then: it reads the whole directory.
-        if before.is_none() && key[0] < 4 {
-            store.trim();
         }
     }
 }

@@ -157,9 +157,9 @@ fn run(
     }
     let told = Running::new(deputy, client, id, streams, before).conclude(&directory);
     let used = lock(&deputy.mirror).used_directories();
-    history
-        .filter(|_| used != remembered)
-        .and_then(|history| history.write(&used));
+    if let Some(history) = history.filter(|_| used != remembered) {
+        history.write(&used);
+    }
     told
 }
 
