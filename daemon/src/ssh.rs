@@ -16,7 +16,6 @@ mod kept_programs;
 mod prompts;
 pub(crate) mod session;
 mod tunnel;
-mod window;
 
 use std::net::{Ipv4Addr, TcpListener};
 

@@ -25,6 +25,7 @@
 //! | `transport/lasting.rs` | all such lanes to one node |
 //! | `transport/keepalive.rs` | noticing that a connection is lost |
 //! | `contact.rs` | how long a silent node is waited for |
+//! | `window.rs` | how many bytes may be in flight |
 //! | `transport/datagram.rs` | sealed datagrams between nodes |
 //! | `messages/` | payloads, one file for each feature |
 //! | `fault_injection.rs`, `log.rs` | faults on demand for tests; the form of log lines |
@@ -37,6 +38,7 @@ pub mod fault_injection;
 pub mod log;
 pub mod messages;
 pub mod transport;
+pub mod window;
 
 pub use error::LaneError;
 pub use messages::fixed::Fixed;

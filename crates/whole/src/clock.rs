@@ -1,6 +1,7 @@
 //! The wall clock. Times are not translated between home and a host: a small difference is waited out, and a large one is refused.
 
-use std::time::Duration;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
 
 use nix::time::ClockId;
 use replica::Time;
@@ -65,4 +66,10 @@ pub(crate) fn timestamps(atime: Option<Time>, mtime: Option<Time>) -> Timestamps
         last_access: spec(atime, rustix::fs::UTIME_OMIT),
         last_modification: spec(mtime, rustix::fs::UTIME_NOW),
     }
+}
+
+/// Returns the time since the first call, by the monotonic clock.
+pub(crate) fn elapsed() -> Duration {
+    static FIRST: LazyLock<Instant> = LazyLock::new(Instant::now);
+    FIRST.elapsed()
 }

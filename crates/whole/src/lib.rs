@@ -8,7 +8,7 @@
 //! | the runtime, on the host | `host` | serves the container's root, sends the log, starts jobs |
 //! | all | `wire`, `local`, `requests`, `console`, `job`, `view`, `record`, `sockets` | messages |
 //! | after a failure | `journal`, `untold`, `saved` | incomplete files, messages that wait, changes that did not reach home |
-//! | both ends | `stream`, `outbox`, `window`, `clock`, `threads` | relaying and pacing |
+//! | both ends | `stream`, `outbox`, `clock`, `threads` | relaying and pacing |
 #![forbid(unsafe_code)]
 
 mod client;
@@ -34,7 +34,6 @@ mod stream;
 mod threads;
 mod untold;
 mod view;
-mod window;
 pub mod wire;
 
 pub use client::{Options, Wanted, is_within, run};

@@ -9,10 +9,10 @@ use std::time::Duration;
 use anyhow::ensure;
 use protocol::messages::control::{decode, encode};
 use protocol::transport::send_buffer::SendBuffer;
+use protocol::window::Window;
 use serde::{Deserialize, Serialize};
 
 use super::Message;
-use super::window::Window;
 
 /// Most data in one frame.
 pub(super) const CHUNK_BYTES: usize = 30 << 10;

@@ -5,17 +5,16 @@ use std::io::Read;
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Condvar, Mutex, mpsc};
-use std::time::Instant;
 
 use foldhash::HashMap;
 use node::cache::Store;
 use protocol::messages::supervisor_setup::Storage;
+use protocol::window::{Requests, Sent};
 use replica::{CHUNK_BYTES, NodeId, Version};
 use sys::thread::lock;
 
 use super::files::{Files, Parked};
 use super::prefetch::Hint;
-use crate::window::Window;
 use crate::wire::{self, Chunk, ToHome};
 
 /// The latest chunks stay in memory while jobs run, up to so many bytes: the cache may be full or turned off, or not have them yet.
@@ -50,7 +49,7 @@ pub(super) struct Fetches {
     /// The keys of the recent chunks, the oldest first.
     ages: VecDeque<Key>,
     recent_bytes: usize,
-    pub(super) window: Window,
+    pub(super) window: Requests,
     pub(super) hints: Vec<Hint>,
     is_lost: bool,
 }
@@ -66,8 +65,7 @@ fn put(store: &Store, key: &Key, data: &[u8]) {
 }
 
 struct Fetch {
-    since: Instant,
-    bytes: u64,
+    sent: Sent,
     is_awaited: bool,
     calls: Vec<Parked>,
 }
@@ -259,15 +257,13 @@ impl Fetches {
                     .saturating_sub(index * CHUNK_BYTES)
                     .min(CHUNK_BYTES);
             is_new = true;
-            self.window.begin(bytes);
             files.home.send(&ToHome::Fetch {
                 node,
                 index,
                 is_awaited,
             });
             Fetch {
-                since: Instant::now(),
-                bytes,
+                sent: self.window.begin(bytes, crate::clock::elapsed()),
                 is_awaited,
                 calls: Vec::new(),
             }
@@ -342,7 +338,7 @@ pub(super) fn arrive(files: &Arc<Files>, (id, index): ChunkId, chunk: Result<Chu
     let Some(fetch) = fetches.under_way.remove(&(id, index)) else {
         return;
     };
-    fetches.window.end(fetch.bytes, fetch.since.elapsed());
+    fetches.window.end(fetch.sent, crate::clock::elapsed());
     let known = version.zip(chunk.as_ref().ok());
     known.inspect(|(version, data)| fetches.remember(files.chunks.key(version, index), data));
     drop(fetches);

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use foldhash::{HashMap, HashSet};
 use protocol::messages::supervisor_setup::Storage;
+use protocol::window::{Requests, Sent};
 use replica::{
     CHUNK_BYTES, Effect, Extent, Lock, NodeId, Refusal, Replica, Request, Seq, Space, SpoolId,
     Update, Version, Write,
@@ -23,7 +24,6 @@ use super::spool::{Disk, Spool, is_full};
 use super::stale::Stale;
 use super::watchers::Watchers;
 use crate::outbox::Outbox;
-use crate::window::Window;
 use crate::wire::{ToHome, Welcome};
 use crate::{clock, threads};
 
@@ -71,9 +71,9 @@ pub(super) struct State {
     /// Somebody waits for the log up to this entry.
     pub(super) wanted: Seq,
     acknowledged: Seq,
-    /// The bytes of each batch that is under way, and when it was sent.
-    pub(super) batches: VecDeque<(u64, Instant)>,
-    pub(super) window: Window,
+    /// The batches that are under way.
+    pub(super) batches: VecDeque<Sent>,
+    pub(super) window: Requests,
     /// Jobs whose first process runs.
     pub(super) jobs: usize,
     /// Whether the container has any process.
@@ -111,7 +111,7 @@ impl Files {
             wanted: 0,
             acknowledged: 0,
             batches: VecDeque::new(),
-            window: Window::default(),
+            window: Requests::default(),
             jobs: 0,
             is_busy: false,
             measured: HashMap::default(),
@@ -402,8 +402,8 @@ impl Files {
     pub(super) fn acknowledge(self: &Arc<Self>, seq: Seq) {
         let mut state = lock(&self.state);
         state.acknowledged = seq.clamp(state.acknowledged, state.replica.sent());
-        if let Some((bytes, since)) = state.batches.pop_front() {
-            state.window.end(bytes, since.elapsed());
+        if let Some(sent) = state.batches.pop_front() {
+            state.window.end(sent, clock::elapsed());
         }
         let done = Vec::from_iter(state.syncs.extract_if(.., |(wanted, _)| *wanted <= seq));
         drop(state);

@@ -162,8 +162,8 @@ impl Upload {
             bytes += step.bytes();
             steps.push((step, spool));
         }
-        state.window.begin(bytes);
-        state.batches.push_back((bytes, Instant::now()));
+        let sent = state.window.begin(bytes, crate::clock::elapsed());
+        state.batches.push_back(sent);
         drop(state);
         let changes = steps.into_iter().map(|(step, spool)| match step {
             Step::Change(change) => Ok(change),

@@ -1,5 +1,5 @@
-//! The congestion window of a tunnel. It keeps the queues in ssh and its socket short, so that a call does not wait
-//! behind a transfer: twice the bandwidth-delay product, as in BBR.
+//! The congestion window of a link. It keeps the queues in ssh and in sockets short, so that a call does not wait
+//! behind a transfer: twice the bandwidth-delay product, as in BBR. Pure.
 
 use std::time::Duration;
 
@@ -11,6 +11,10 @@ const EPOCH: Duration = Duration::from_secs(2);
 /// Time for which a round-trip time counts: so many round trips, but at least that long.
 const TERM_ROUND_TRIPS: u32 = 10;
 const TERM_MIN: Duration = Duration::from_millis(200);
+/// Bytes of requests that may always be under way: several of the largest, so that the other end never idles.
+const REQUESTED_BYTES_MIN: u64 = 512 << 10;
+/// The delay that scheduling alone may add to an answer.
+const JITTER: Duration = Duration::from_micros(2500);
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -22,10 +26,11 @@ enum Phase {
     Refilling,
 }
 
+/// The window of a stream whose round-trip time is measured by pings.
 #[derive(Debug, Default)]
-pub(super) struct Window {
+pub struct Window {
     /// Shortest round-trip time of this connection.
-    pub(super) round_trip: Option<Duration>,
+    pub round_trip: Option<Duration>,
     /// The round-trip time lately, without our own queues, and when it was last probed. On Wi-Fi it is several times the shortest.
     recent: (Duration, Duration),
     phase: Phase,
@@ -35,7 +40,7 @@ pub(super) struct Window {
 
 impl Window {
     /// Records the `time` of a ping. `is_clear`: neither it nor its pong has waited behind data.
-    pub(super) fn add_round_trip(&mut self, time: Duration, is_clear: bool) {
+    pub fn add_round_trip(&mut self, time: Duration, is_clear: bool) {
         if self.phase == Phase::Refilling {
             self.phase = Phase::Cruising;
         }
@@ -46,12 +51,12 @@ impl Window {
     }
 
     /// Whether the link takes so many bytes `in_flight` without a queue.
-    pub(super) fn is_clear(&self, in_flight: u64) -> bool {
+    pub fn is_clear(&self, in_flight: u64) -> bool {
         in_flight <= self.drained_bytes() as u64
     }
 
     /// Returns whether a ping is to probe the round-trip time `now`, with so many bytes `in_flight`.
-    pub(super) fn takes_probe(&mut self, in_flight: u64, now: Duration) -> bool {
+    pub fn takes_probe(&mut self, in_flight: u64, now: Duration) -> bool {
         let (time, probed) = self.recent;
         if now > probed + TERM_MIN.max(time.saturating_mul(TERM_ROUND_TRIPS)) {
             self.phase = Phase::Draining;
@@ -64,7 +69,7 @@ impl Window {
     }
 
     /// Records that so many `bytes` were acknowledged in the `time` until `now`.
-    pub(super) fn add_delivery(&mut self, bytes: u64, time: Duration, now: Duration) {
+    pub fn add_delivery(&mut self, bytes: u64, time: Duration, now: Duration) {
         let rate = bytes as f64 / time.as_secs_f64().max(1e-6);
         // Less than a window says nothing about the link.
         if rate > self.rate.0 || now > self.rate.1 + EPOCH && bytes >= BYTES_MIN as u64 / 2 {
@@ -81,7 +86,8 @@ impl Window {
         ((0.75 * self.product()) as usize).clamp(BYTES_MIN / 2, BYTES_MAX / 2)
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    /// How many bytes may be in flight.
+    pub fn bytes(&self) -> usize {
         let gain = match self.phase {
             Phase::Draining => return self.drained_bytes(),
             Phase::Refilling => 1.0,
@@ -93,9 +99,83 @@ impl Window {
     }
 }
 
+/// The window of requests that are each answered. The time of an answer includes the other end's work, so only the
+/// shortest counts as the round-trip time.
+#[derive(Debug, Default)]
+pub struct Requests {
+    window: Window,
+    in_flight: u64,
+    delivered: u64,
+}
+
+/// A request that is under way.
+#[derive(Debug, Clone, Copy)]
+pub struct Sent {
+    bytes: u64,
+    at: Duration,
+    delivered_before: u64,
+}
+
+impl Requests {
+    /// How many bytes may be in flight.
+    pub fn bytes(&self) -> u64 {
+        REQUESTED_BYTES_MIN.max(self.window.bytes() as u64)
+    }
+
+    /// Whether a request that nobody waits for may be sent.
+    pub fn has_room(&self) -> bool {
+        self.in_flight < self.bytes()
+    }
+
+    /// Records a request that moves so many `bytes`, in either direction.
+    pub fn begin(&mut self, bytes: u64, now: Duration) -> Sent {
+        self.in_flight += bytes;
+        Sent {
+            bytes,
+            at: now,
+            delivered_before: self.delivered,
+        }
+    }
+
+    /// Records its answer.
+    pub fn end(&mut self, sent: Sent, now: Duration) {
+        let time = now.saturating_sub(sent.at);
+        self.in_flight -= sent.bytes;
+        self.delivered += sent.bytes;
+        self.window.add_round_trip(time + JITTER, false);
+        self.window
+            .add_delivery(self.delivered - sent.delivered_before, time, now);
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+
     use super::*;
+
+    #[test]
+    fn requests_settle_near_what_fills_the_link() {
+        const PIECE: u64 = 128 << 10;
+        // Bytes a second, and the round trip in seconds.
+        for (rate, round_trip) in [(25e6, 0.08), (125e6, 0.01), (1e9, 0.002)] {
+            let (mut window, mut under_way) = (Requests::default(), VecDeque::new());
+            let (mut now, mut link_is_free) = (0.0, 0.0);
+            for _ in 0..5000 {
+                while window.has_room() {
+                    let sent = window.begin(PIECE, Duration::from_secs_f64(now));
+                    link_is_free = f64::max(link_is_free, now) + PIECE as f64 / rate;
+                    under_way.push_back((sent, link_is_free + round_trip));
+                }
+                let (sent, answered) = under_way.pop_front().unwrap();
+                now = answered;
+                window.end(sent, Duration::from_secs_f64(now));
+            }
+            assert!((5000 * PIECE) as f64 / now > 0.9 * rate, "{window:?}");
+            let most = rate * (4.0 * round_trip + 0.01);
+            assert!((window.bytes() as f64) < most, "{window:?}");
+        }
+    }
 
     /// Sends at full speed over a link of 25 MB/s for two seconds from `now` on. Returns the last window, in products of the link.
     fn send(window: &mut Window, now: &mut Duration, base: Duration) -> f64 {
