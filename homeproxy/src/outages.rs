@@ -6,11 +6,11 @@ mod interrupts;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use node::host_timeout::{FOREVER, shown};
-use node::probes::{self, DOUBT_AFTER, Inquiry, SAMPLE_EVERY, Tunnel};
-use protocol::contact::{Answer, Contact, Loss, News, Sample, Stake};
+use node::probes::{self, DOUBT_AFTER, Probe, SAMPLE_EVERY, Ways};
+use protocol::contact::{Answer, Contact, Loss, News, Stake};
 use sys::thread::SMALL_STACK_BYTES;
 
 use crate::hosts::{Host, timeout};
@@ -26,9 +26,9 @@ const RETURN_EVERY: Duration = Duration::from_secs(2);
 pub(crate) fn watch(job: &Arc<Job>, host: &Arc<Host>) -> std::io::Result<()> {
     let (job, host) = (Arc::clone(job), Arc::clone(host));
     let run = move || {
-        let mut tunnel = Tunnel::default();
-        let is_reported = follow(&job, &host, &mut tunnel);
-        if await_return(&job, &host, &mut tunnel) {
+        let mut probe = Probe::new(None, &host.name);
+        let is_reported = follow(&job, &host, &mut probe);
+        if await_return(&job, &host, &mut probe) {
             if is_reported {
                 job.narrator.warn(&format!(
                     "node {} is back, and takes guests again",
@@ -42,34 +42,22 @@ pub(crate) fn watch(job: &Arc<Job>, host: &Arc<Host>) -> std::io::Result<()> {
 }
 
 /// Follows the contact until the host is lost. Returns whether the user has been told that it is silent.
-fn follow(job: &Job, host: &Arc<Host>, tunnel: &mut Tunnel) -> bool {
+fn follow(job: &Job, host: &Arc<Host>, probe: &mut Probe) -> bool {
     let mut contact = Contact::new(job.setup.host_timeout_s.map(Duration::from_secs));
-    let (mut sampled, mut inquiry, mut least, mut is_reported) =
-        (Instant::now(), Inquiry::default(), Stake::Nothing, false);
+    let (mut least, mut is_reported) = (Stake::Nothing, false);
     loop {
-        await_next_sample(host, tunnel, is_reported);
+        await_next_sample(host, probe, is_reported);
         if host.is_lost() {
             return is_reported;
         }
-        let unheard = unheard_for(host, tunnel);
-        show_approval(job, host, tunnel);
-        let step = std::mem::replace(&mut sampled, Instant::now()).elapsed();
-        let mut sample = Sample {
-            step,
-            unheard,
-            answer: Answer::None,
-            stake: Stake::Nothing,
-        };
+        let mut sample = probe.sample(ways(host), host.abilities().map(|runtime| runtime.pid));
+        show_approval(job, probe);
+        let unheard = sample.unheard;
         if unheard < DOUBT_AFTER {
-            (inquiry, least) = (Inquiry::default(), Stake::Nothing);
+            least = Stake::Nothing;
         } else {
             timeout::restart_all();
-            (sample.answer, sample.stake) = (
-                host.abilities().map_or(Answer::None, |runtime| {
-                    inquiry.latest(None, &host.name, runtime.pid)
-                }),
-                least.max(stake::on(job, host, unheard)),
-            );
+            sample.stake = least.max(stake::on(job, host, unheard));
         }
         // The files of reruns are examined only when that decides.
         if matches!(sample.stake, Stake::Reruns(_))
@@ -104,28 +92,27 @@ fn follow(job: &Job, host: &Arc<Host>, tunnel: &mut Tunnel) -> bool {
     }
 }
 
-/// Returns the silence of the worse of the ways that the lanes of `host` take. It is exact from [`DOUBT_AFTER`] on.
-fn unheard_for(host: &Host, tunnel: &mut Tunnel) -> Duration {
-    let direct = host.lanes.unheard_for(DOUBT_AFTER);
-    // A host that is silent on the direct way may need the tunnel to come back, and that may need the user.
-    let uses_tunnel = host.lanes.use_loopback();
-    let is_asked = host.tunnel.get().is_some() && (uses_tunnel || direct >= DOUBT_AFTER);
-    let of_tunnel = is_asked.then(|| tunnel.unheard_for(None, &host.name));
-    direct.max(of_tunnel.filter(|_| uses_tunnel).unwrap_or_default())
+/// The silence is exact from [`DOUBT_AFTER`] on.
+fn ways(host: &Host) -> Ways {
+    Ways {
+        direct: host.lanes.unheard_for(DOUBT_AFTER),
+        has_tunnel: host.tunnel.get().is_some(),
+        uses_tunnel: host.lanes.use_loopback(),
+    }
 }
 
-fn show_approval(job: &Job, host: &Host, tunnel: &mut Tunnel) {
-    if let Some(line) = tunnel.take_approval(&host.name) {
+fn show_approval(job: &Job, probe: &mut Probe) {
+    if let Some(line) = probe.take_approval() {
         job.narrator.warn(&line);
     }
 }
 
 /// Waits for the next sample. If the silence of `host` `is_reported`, its end is one too: the job may be over a moment later.
-fn await_next_sample(host: &Host, tunnel: &mut Tunnel, is_reported: bool) {
+fn await_next_sample(host: &Host, probe: &mut Probe, is_reported: bool) {
     let looks = if is_reported { 25 } else { 1 };
     for _ in 0..looks {
         std::thread::sleep(SAMPLE_EVERY / looks);
-        if is_reported && unheard_for(host, tunnel) < DOUBT_AFTER {
+        if is_reported && probe.unheard_for(ways(host)) < DOUBT_AFTER {
             return;
         }
     }
@@ -147,7 +134,7 @@ fn waits_line(host: &Host, wait: Duration, stake: Stake) -> String {
 }
 
 /// Waits until the node of a lost host has been away, and answers again. Returns `false` if the job has started another host there.
-fn await_return(job: &Job, host: &Host, tunnel: &mut Tunnel) -> bool {
+fn await_return(job: &Job, host: &Host, probe: &mut Probe) -> bool {
     let mut was_away = host.is_silent.load(SeqCst);
     while job.hosts.is_latest(host) {
         // No process has pid 0, so each answer of the node is this one.
@@ -156,8 +143,8 @@ fn await_return(job: &Job, host: &Host, tunnel: &mut Tunnel) -> bool {
             answer => was_away |= answer != Answer::Gone,
         }
         if host.tunnel.get().is_some() {
-            tunnel.unheard_for(None, &host.name);
-            show_approval(job, host, tunnel);
+            probe.ask_about_tunnel();
+            show_approval(job, probe);
         }
         std::thread::sleep(RETURN_EVERY);
     }

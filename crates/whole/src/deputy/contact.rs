@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use node::probes::{DOUBT_AFTER, Inquiry, SAMPLE_EVERY, Tunnel};
+use node::probes::{Probe, SAMPLE_EVERY, Ways};
 use protocol::Closer;
-use protocol::contact::{Answer, Contact, Loss, News, Sample, Stake};
+use protocol::contact::{Contact, Loss, News, Stake};
 
 use super::{Deputy, State};
 use crate::wire::StreamId;
@@ -27,8 +27,7 @@ pub(super) fn follow(deputy: &Arc<Deputy>, lanes: &[Closer]) {
 fn follow_while_busy(deputy: &Deputy, lanes: &[Closer]) -> Option<Loss> {
     let (setup, daemon) = (&deputy.setup, deputy.setup.way.daemon());
     let mut contact = Contact::new(setup.timeout_s.map(Duration::from_secs));
-    let mut tunnel = Tunnel::default();
-    let (mut sampled, mut inquiry) = (Instant::now(), Inquiry::default());
+    let mut probe = Probe::new(daemon, &setup.host);
     loop {
         std::thread::sleep(SAMPLE_EVERY);
         let runtime = {
@@ -36,32 +35,25 @@ fn follow_while_busy(deputy: &Deputy, lanes: &[Closer]) -> Option<Loss> {
             reset_unanswered(&state);
             (!state.is_idle() && state.lost.is_none()).then_some(state.runtime)?
         };
-        let direct = lanes.iter().filter_map(Closer::unheard_for).min();
-        let uses_tunnel = lanes.iter().any(Closer::is_loopback);
-        let is_asked = daemon.is_some() && (uses_tunnel || direct >= Some(DOUBT_AFTER));
-        let of_tunnel = is_asked.then(|| tunnel.unheard_for(daemon, &setup.host));
-        let unheard = direct
-            .max(of_tunnel.filter(|_| uses_tunnel))
-            .unwrap_or_default();
-        if let Some(line) = tunnel.take_approval(&setup.host) {
+        let ways = Ways {
+            direct: lanes
+                .iter()
+                .filter_map(Closer::unheard_for)
+                .min()
+                .unwrap_or_default(),
+            has_tunnel: daemon.is_some(),
+            uses_tunnel: lanes.iter().any(Closer::is_loopback),
+        };
+        let mut sample = probe.sample(ways, Some(runtime));
+        sample.stake = Stake::Processes;
+        if let Some(line) = probe.take_approval() {
             deputy.change(|state| state.approval = Some(line));
         }
-        let answer = match unheard < DOUBT_AFTER {
-            true => {
-                inquiry = Inquiry::default();
-                Answer::None
-            }
-            false => inquiry.latest(daemon, &setup.host, runtime),
-        };
-        let sample = Sample {
-            step: std::mem::replace(&mut sampled, Instant::now()).elapsed(),
-            unheard,
-            answer,
-            stake: Stake::Processes,
-        };
         match contact.observe(sample) {
             Some(News::Silent(wait)) => {
-                let since = Instant::now().checked_sub(unheard).unwrap_or(sampled);
+                let since = Instant::now()
+                    .checked_sub(sample.unheard)
+                    .unwrap_or_else(Instant::now);
                 deputy.change(|state| state.silence = Some((since, wait)));
             }
             Some(News::Back(_)) => {
