@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use node::api::daemon::{Client, Node};
+use node::api::daemon::Client;
 use node::api::job::{HOME_NODE, Kept};
 use node::api::job_setup::Setup;
 use reasons::Reason;
@@ -152,15 +152,8 @@ fn candidates(setup: &Setup, nodes: &Nodes, lost: &BTreeSet<u32>) -> Vec<u32> {
         None => Vec::from_iter(nodes.numbers()),
         Some(_) => {
             let status = Client::connect().and_then(Client::status);
-            // The first is home.
-            let others = status.into_iter().flat_map(|of| of.nodes).skip(1);
-            let mut up = Vec::from_iter(others.filter(|node| node.state() == "up"));
-            let idle = |node: &Node| {
-                node.load
-                    .map_or(0.0, |of| f32::from(of.cores) - of.runnable)
-            };
-            up.sort_by(|a, b| idle(b).total_cmp(&idle(a)));
-            Vec::from_iter(up.iter().filter_map(|node| nodes.find(&node.name).ok()))
+            let names = status.iter().flat_map(|status| status.idlest_first());
+            Vec::from_iter(names.filter_map(|name| nodes.find(&name).ok()))
         }
     };
     let is_allowed = |node| {

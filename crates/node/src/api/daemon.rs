@@ -337,6 +337,22 @@ pub struct Status {
 }
 
 impl Status {
+    /// Returns the names of the other nodes that take guests, those with most idle cores first.
+    pub fn idlest_first(&self) -> Vec<String> {
+        let idle = |node: &Node| {
+            node.load
+                .map_or(0.0, |load| f32::from(load.cores) - load.runnable)
+        };
+        let takes_guests = |node: &&Node| {
+            node.name != self.name
+                && node.state() == "up"
+                && node.load.is_none_or(|load| load.guests_max > 0)
+        };
+        let mut nodes = Vec::from_iter(self.nodes.iter().filter(takes_guests));
+        nodes.sort_by(|one, other| idle(other).total_cmp(&idle(one)));
+        nodes.into_iter().map(|node| node.name.clone()).collect()
+    }
+
     /// Returns what the processors of these nodes have, as far as programs may run there.
     pub fn processors(&self, may_be_used: impl Fn(&String) -> bool) -> Vec<Features> {
         let nodes = self.nodes.iter().filter(|node| may_be_used(&node.name));

@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use node::api::daemon::{Client, Node, Status};
+use node::api::daemon::{Client, Status};
 use node::api::job::HOME_NODE;
 use node::api::job_daemon::{Awaited, Held};
 use node::api::ssh_login::Login;
@@ -96,29 +96,13 @@ pub(super) fn connect(options: &Options) -> anyhow::Result<UnixStream> {
                 let status = Client::connect()
                     .and_then(Client::status)
                     .ok()
-                    .filter(|status| !idlest_first(status).is_empty());
+                    .filter(|status| !status.idlest_first().is_empty());
                 let status = status.context("--whole needs a host: name one with --ssh HOST or in HOMENODE_SSH_HOSTS, or see `mosctl doctor` if there is a cluster")?;
-                on_members(options, &status, &idlest_first(&status))
+                on_members(options, &status, &status.idlest_first())
             }
             hosts => over_ssh(hosts),
         },
     }
-}
-
-/// Returns the other nodes that take guests.
-fn idlest_first(status: &Status) -> Vec<String> {
-    let idle = |node: &Node| {
-        node.load
-            .map_or(0.0, |load| f32::from(load.cores) - load.runnable)
-    };
-    let takes_guests = |node: &&Node| {
-        node.name != status.name
-            && node.state() == "up"
-            && node.load.is_none_or(|load| load.guests_max > 0)
-    };
-    let mut nodes = Vec::from_iter(status.nodes.iter().filter(takes_guests));
-    nodes.sort_by(|one, other| idle(other).total_cmp(&idle(one)));
-    nodes.into_iter().map(|node| node.name.clone()).collect()
 }
 
 fn setup(options: &Options, status: &Status, host: &str, way: Way) -> Setup {
@@ -174,7 +158,7 @@ fn log_in(options: &Options, hosts: &[String]) -> anyhow::Result<UnixStream> {
         });
     }
     let (held, status) = log_in()?;
-    first_that_serves(&idlest_first(&status), |host| {
+    first_that_serves(&status.idlest_first(), |host| {
         start_or_join(options, host, "ssh", || {
             Ok((
                 setup(options, &status, host, Way::Ssh(held.name.clone())),
