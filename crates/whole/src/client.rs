@@ -17,9 +17,9 @@ use anyhow::{Context, bail};
 use nix::poll::PollFlags;
 
 use crate::console::{Console, FromLeader, ToLeader};
-use crate::deputy::Confined;
 use crate::job::{NOT_WRITTEN, Task};
 use crate::requests::{Reply, Request, Started};
+use crate::setup::Confined;
 use crate::{journal, local, threads, untold, view};
 pub use hosts::Wanted;
 use inherit::Inheritance;

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use sys::terminal::{Modes, Size};
 
-use crate::wire;
+use crate::encoding;
 
 /// Most bytes of a terminal in one message.
 pub(crate) const PIECE_BYTES: usize = 16 << 10;
@@ -76,7 +76,7 @@ impl Console {
     /// Queues a message, and sends as much as the socket takes.
     pub(crate) fn send(&mut self, message: &impl Serialize) {
         let mut encoded = Vec::new();
-        wire::encode(message, &mut encoded);
+        encoding::encode(message, &mut encoded);
         self.unsent.extend((encoded.len() as u16).to_le_bytes());
         self.unsent.append(&mut encoded);
         self.flush();
@@ -107,7 +107,7 @@ impl Console {
             && let Some((mut message, behind)) =
                 behind.split_at_checked(u16::from_le_bytes(*length).into())
         {
-            messages.push(wire::decode(&mut message).ok()?);
+            messages.push(encoding::decode(&mut message).ok()?);
             rest = behind;
         }
         self.received = rest.to_vec();

@@ -1,20 +1,23 @@
 //! The deputy: the one process at home for all jobs of a container. It is mosexec's program under another name.
 
+mod answers;
 mod contact;
 mod fifos;
-mod files;
 mod guard;
 mod history;
 mod jobs;
 mod launch;
 mod libraries;
+mod linger;
+mod log_receiver;
 mod messages;
 mod network;
 mod running;
 mod servers;
+mod state;
 mod tools;
+mod watcher;
 
-use std::ffi::OsString;
 use std::fs::File;
 use std::io::Write;
 use std::os::fd::AsFd;
@@ -24,101 +27,24 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use confine::grants::{Grant, Index};
-use foldhash::HashMap;
+use confine::grants::Index;
 use nix::poll::PollFlags;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use node::api::job_setup::Right;
 use protocol::Traffic;
-use protocol::contact::REPORTED_AFTER;
-use replica::Seq;
-use serde::{Deserialize, Serialize};
 use sys::limits;
 use sys::thread::lock;
 
 use crate::journal::Journal;
 use crate::mirror::Mirror;
 use crate::outbox::Outbox;
-use crate::requests::Started;
-use crate::sockets::Addresses;
-use crate::stream::{self, Stream};
+use crate::setup::{Setup, Way};
 use crate::threads;
-use crate::wire::{self, Ending, JobId, Process, Progress, StreamId, ToHost};
+use crate::wire::{self, ToHost};
+use state::{Job, State};
 
-/// The deputy's name, and its first argument.
-pub const DEPUTY: &str = "homenode-whole";
 /// How long it waits for its first job.
 const FIRST_LINGER: Duration = Duration::from_secs(5);
-/// How long a host may take to end an idle container. It copies what jobs have written into its cache.
-const END_WITHIN: Duration = Duration::from_secs(60);
-/// How long the peers of connections may take for their last bytes: before an idle container ends, and afterwards.
-const LAST_BYTES_AWAITED: Duration = Duration::from_mins(15);
-const LAST_BYTES_WITHIN: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// Most problems that wait for a job to tell them.
-const PROBLEMS_MAX: usize = 40;
-
-/// What a job under `--confine` may use.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Confined {
-    /// Files and directories.
-    pub grants: Vec<Grant>,
-    /// Whether it may use the network.
-    pub net: bool,
-}
-
-/// What it reads from its standard output, as JSON.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Setup {
-    pub(crate) programs: PathBuf,
-    pub(crate) host: String,
-    pub(crate) way: Way,
-    /// Name and key of this node, as tools know it.
-    pub(crate) home: String,
-    pub(crate) cluster: Option<String>,
-    /// Seconds for which a silent host is waited for, if the user has set that.
-    pub(crate) timeout_s: Option<u64>,
-    pub(crate) confined: Option<Confined>,
-}
-
-/// Who starts the host's runtime.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Way {
-    /// The deputy itself, on this machine.
-    Embedded,
-    /// This node's daemon.
-    Cluster,
-    /// The daemon with this name, which has logged in.
-    Ssh(String),
-}
-
-impl Setup {
-    /// Returns the advice for the case that the host has saved changes. It must not lead the user to give that host more rights.
-    fn how_to_fetch(&self) -> String {
-        let (host, confine) = (
-            &self.host,
-            self.confined.as_ref().map_or("", |_| " --confine"),
-        );
-        let option = match self.way {
-            Way::Embedded => "--embedded",
-            Way::Cluster => "--on",
-            Way::Ssh(_) => "--ssh",
-        };
-        format!(
-            "`mosexec --whole {option} {host}{confine} --fetch` gets them, and --discard drops them"
-        )
-    }
-}
-
-impl Way {
-    /// Returns the name of the login's daemon.
-    fn daemon(&self) -> Option<&str> {
-        match self {
-            Way::Ssh(name) => Some(name),
-            Way::Embedded | Way::Cluster => None,
-        }
-    }
-}
 
 struct Deputy {
     setup: Setup,
@@ -137,100 +63,6 @@ struct Deputy {
     traffic: Arc<Traffic>,
     state: Mutex<State>,
     changed: Condvar,
-}
-
-#[derive(Default)]
-struct State {
-    /// What each job is told at its start. `None`: the container is not ready.
-    ready: Option<Started>,
-    /// The pid of the host's runtime.
-    runtime: u32,
-    applied: Seq,
-    /// See [`wire::ToHome::Unsent`].
-    unsent: (Vec<(Seq, OsString)>, u64),
-    /// The changes that did not reach home and that the host keeps, and how often it has named them.
-    saved: Vec<wire::Summary>,
-    savings: u64,
-    /// Since when the host is silent, and how long it is waited for, if the user is to know that.
-    silence: Option<(Instant, Duration)>,
-    /// When its last message has come.
-    heard: Option<Instant>,
-    /// A line for the user while a new login waits for approval.
-    approval: Option<String>,
-    /// Bytes of streams since their sum was last checked.
-    unchecked_bytes: usize,
-    jobs: HashMap<JobId, Job>,
-    streams: HashMap<StreamId, Arc<Stream>>,
-    /// Connections that have no stream yet.
-    connecting: usize,
-    fifos: fifos::Fifos,
-    /// Whether descriptors have been passed that cannot cross, and no job has said so.
-    has_unpassed: bool,
-    addresses: Addresses,
-    last_job: JobId,
-    /// The device of that job's `/dev/shm`.
-    shared_memory: Option<u64>,
-    /// No process is left of the jobs up to this one, and their changes end with this entry.
-    idle: (JobId, Seq),
-    linger: Duration,
-    idle_since: Option<Instant>,
-    /// Connections that are being served.
-    clients: usize,
-    progress: Progress,
-    /// The host's last answer to [`ToHost::List`], and the number of its answers.
-    processes: Vec<Process>,
-    listings: u64,
-    /// Problems that have come while no job ran.
-    untold: Vec<String>,
-    /// See [`wire::ToHome::Closing`].
-    is_closing: bool,
-    is_ending: bool,
-    /// Whether the host has ended the container with all changes at home.
-    has_ended: bool,
-    /// Why the host is gone.
-    lost: Option<String>,
-}
-
-#[derive(Default)]
-struct Job {
-    ending: Option<Result<Ending, String>>,
-    problems: Vec<String>,
-}
-
-impl State {
-    fn has_processes(&self) -> bool {
-        self.idle.0 < self.last_job
-    }
-
-    fn is_idle(&self) -> bool {
-        self.jobs.is_empty() && !self.has_processes() && self.applied >= self.idle.1
-    }
-
-    /// Whether the link is out, or the host has left a ping of this `time` unanswered for too long.
-    fn is_silent_since(&self, time: Instant) -> bool {
-        self.silence.is_some() || self.heard < Some(time) && time.elapsed() >= REPORTED_AFTER
-    }
-
-    fn takes_jobs(&self) -> bool {
-        !self.is_closing && !self.is_ending && self.lost.is_none()
-    }
-
-    /// Has all jobs tell these problems, or else the next one.
-    fn add_problems(&mut self, problems: &[String]) {
-        if self.jobs.is_empty() {
-            self.leave_untold(problems);
-        }
-        (self.jobs.values_mut()).for_each(|job| add_some(&mut job.problems, problems));
-    }
-
-    fn leave_untold(&mut self, problems: &[String]) {
-        add_some(&mut self.untold, problems);
-    }
-}
-
-fn add_some(list: &mut Vec<String>, problems: &[String]) {
-    let room = PROBLEMS_MAX.saturating_sub(list.len());
-    list.extend(problems.iter().take(room).cloned());
 }
 
 /// Runs the deputy. Standard input is its listening socket, and standard output a file with its setup. It closes standard error when the container is ready.
@@ -257,7 +89,7 @@ pub fn serve() -> anyhow::Result<()> {
         entered.map(|()| Index::of(&confined.grants))
     });
     let shared = journal.file.try_clone()?;
-    let (mirror, welcome) = files::begin(&setup, identity, journal, grants.transpose()?)?;
+    let (mirror, welcome) = answers::begin(&setup, identity, journal, grants.transpose()?)?;
     let (sender, receiver) = launched.control;
     let traffic = Arc::<Traffic>::default();
     sender.count_in(Arc::clone(&traffic));
@@ -284,12 +116,12 @@ pub fn serve() -> anyhow::Result<()> {
     let mut runtime = launched.runtime;
     let log = runtime.await_lane(wire::LOG_LANE)?;
     log.0.count_in(Arc::clone(&deputy.traffic));
-    deputy.start("from-log", |deputy| files::apply_log(deputy, log))?;
+    deputy.start("from-log", |deputy| log_receiver::apply_log(deputy, log))?;
     if let Some(why) = &deputy.wait(|state| state.ready.is_some()).lost {
         bail!("{}", runtime.last_words().as_ref().unwrap_or(why));
     }
     sys::process::discard(2..3)?;
-    deputy.start("watch", files::watch)?;
+    deputy.start("watch", watcher::watch)?;
     deputy.start("twins", network::serve)?;
     deputy.start("tools", tools::serve)?;
     if deputy.setup.way != Way::Embedded {
@@ -421,61 +253,5 @@ impl Deputy {
             Vec::from_iter(state.streams.values().cloned())
         });
         streams.iter().for_each(|stream| stream.abandon());
-    }
-
-    /// Returns when the container has been idle for long enough, is told to end, or is lost. No job starts afterwards.
-    fn linger(&self) {
-        loop {
-            let mut state = self.wait(|state| state.is_idle() || state.is_ending);
-            let (last_job, linger) = (state.last_job, state.linger);
-            state.idle_since = Some(Instant::now());
-            state.streams.retain(|_, stream| !stream.has_ended());
-            drop(state);
-            lock(&self.mirror).close_files();
-            let is_over =
-                |state: &State| state.last_job != last_job || state.is_ending || state.is_closing;
-            let mut state = self.wait_within(linger, is_over);
-            let since = Instant::now();
-            while state
-                .streams
-                .values()
-                .any(|stream| stream.queued_bytes() > 0)
-                && since.elapsed() < LAST_BYTES_AWAITED
-                && !is_over(&state)
-                && state.lost.is_none()
-            {
-                drop(state);
-                state = self.wait_within(LOOK_EVERY, is_over);
-            }
-            state.idle_since = None;
-            if state.last_job == last_job || state.is_ending || state.lost.is_some() {
-                state.is_ending = true;
-                return;
-            }
-        }
-    }
-
-    /// Ends the container, and waits until the last changes are made and the last jobs are told.
-    fn end(&self) {
-        let told = Instant::now();
-        [ToHost::Ping, ToHost::End]
-            .iter()
-            .for_each(|message| self.host.send(message));
-        drop(self.wait_within(REPORTED_AFTER, |state| state.silence.is_some()));
-        let mut applied = None;
-        let mut has_progress = |state: &State| {
-            state.lost.is_none()
-                && !state.is_silent_since(told)
-                && applied.replace(state.applied) != Some(state.applied)
-        };
-        while has_progress(&self.wait_within(END_WITHIN, |state| state.is_silent_since(told))) {}
-        self.lose("it does not end its container".to_owned());
-        drop(threads::wait(&self.changed, &self.state, |state| {
-            state.clients == 0
-        }));
-        let streams = Vec::from_iter(lock(&self.state).streams.values().cloned());
-        stream::await_last_bytes(&streams, LAST_BYTES_WITHIN);
-        // A batch that is being applied leaves no file that looks finished.
-        std::mem::forget(lock(&self.mirror));
     }
 }

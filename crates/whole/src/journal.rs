@@ -13,7 +13,7 @@ use replica::{NodeId, Time};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags};
 use serde::{Deserialize, Serialize};
 
-use crate::{by_proc, clock, wire};
+use crate::{by_proc, clock, encoding};
 
 /// Bytes of outdated records from which the journal is written anew.
 const OUTDATED_BYTES_MAX: u64 = 1 << 20;
@@ -47,7 +47,7 @@ impl Journal {
 
     pub(crate) fn append(&mut self, id: NodeId, record: &Record) {
         let mut bytes = Vec::new();
-        wire::encode(&Some((id, record)), &mut bytes);
+        encoding::encode(&Some((id, record)), &mut bytes);
         // It fails only without memory, and matters only if this process is killed, too.
         if self.file.write_all_at(&bytes, self.bytes).is_ok() {
             self.bytes += bytes.len() as u64;
@@ -62,10 +62,10 @@ impl Journal {
         let mut bytes = Vec::new();
         present
             .iter()
-            .for_each(|record| wire::encode(&Some(record), &mut bytes));
+            .for_each(|record| encoding::encode(&Some(record), &mut bytes));
         let length = bytes.len() as u64;
         // It ends the records until the file is cut.
-        wire::encode(&None::<()>, &mut bytes);
+        encoding::encode(&None::<()>, &mut bytes);
         if self
             .file
             .write_all_at(&bytes, 0)
@@ -89,7 +89,7 @@ pub(crate) fn repair(journal: &File, root: &Path) -> Vec<PathBuf> {
     let bytes = std::fs::read(by_proc(journal)).unwrap_or_default();
     let mut rest = &bytes[..];
     let records =
-        std::iter::from_fn(|| wire::decode::<Option<(NodeId, Record)>>(&mut rest).ok()?);
+        std::iter::from_fn(|| encoding::decode::<Option<(NodeId, Record)>>(&mut rest).ok()?);
     let mut last = BTreeMap::new();
     last.extend(records);
     let open = |path: OsString| {

@@ -15,6 +15,9 @@ mod client;
 mod clock;
 mod console;
 mod deputy;
+mod encoding;
+mod entries;
+mod flow;
 pub mod fuzzing;
 #[cfg(test)]
 mod histories;
@@ -29,6 +32,7 @@ mod pty;
 mod record;
 mod requests;
 mod saved;
+mod setup;
 mod sockets;
 mod stream;
 mod threads;
@@ -37,9 +41,10 @@ mod view;
 pub mod wire;
 
 pub use client::{Options, Wanted, is_within, run};
-pub use deputy::{Confined, DEPUTY, serve};
+pub use deputy::serve;
 pub use job::Task;
 pub use requests::{Container, Description, containers};
+pub use setup::{Confined, DEPUTY};
 
 /// A directory with more subdirectories is a collection of unrelated things, such as packages. Prefetching does not pass through it.
 const SUBDIRECTORIES_MAX: usize = 48;

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sys::fdpass::{self, FDS_MAX};
 
-use crate::wire;
+use crate::encoding;
 
 const BYTES_MAX: usize = 8 << 20;
 
@@ -19,7 +19,7 @@ pub(crate) fn send(
     files: &[BorrowedFd<'_>],
 ) -> io::Result<()> {
     let mut bytes = vec![0; 8];
-    wire::encode(message, &mut bytes);
+    encoding::encode(message, &mut bytes);
     let lengths = [bytes.len() - 8, files.len()].map(|length| (length as u32).to_le_bytes());
     bytes[..8].copy_from_slice(lengths.as_flattened());
     socket.write_all(&bytes)?;
@@ -48,7 +48,7 @@ pub(crate) fn receive<T: DeserializeOwned>(
         return Err(io::Error::from_raw_os_error(libc::EMFILE));
     }
     Ok((
-        wire::decode(&mut &encoded[..]).map_err(io::Error::other)?,
+        encoding::decode(&mut &encoded[..]).map_err(io::Error::other)?,
         files,
     ))
 }

@@ -5,22 +5,27 @@
 mod access;
 mod apply;
 mod attempts;
+mod attributes;
+mod compare;
 mod conflicts;
 mod content;
 mod create;
 mod events;
 mod failures;
 mod listing;
+mod locate;
 mod locks;
 mod mounts;
+mod names;
 mod sockets;
 mod ssh;
 mod status;
 mod unfinished;
 mod versions;
 mod watch;
+mod writes;
 
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -28,19 +33,15 @@ use confine::grants::Index;
 use confine::hints::Denials;
 use foldhash::{HashMap, HashSet};
 use node::privacy::Privacy;
-use replica::event::Action;
 use replica::{Found, Kind, Name, NodeId, Place, Rules, Update};
-use rustix::fs::{Mode, OFlags, ResolveFlags};
+use rustix::fs::{Mode, OFlags};
 use rustix::io::{Errno, Result};
 
 use crate::by_proc;
 use crate::journal::Journal;
-pub(crate) use conflicts::conflict_names;
-pub(crate) use status::kind_of;
+use crate::view::OWN_DIRECTORIES;
 use status::{Identity, Rights, Stamp, Status};
 
-/// Directories of the root that a container has for itself.
-pub(crate) const OWN_DIRECTORIES: [&str; 3] = ["proc", "sys", "dev"];
 /// Most directories above a file.
 const DEPTH_MAX: usize = 4096;
 /// Most directories that stay open between two calls of [`Mirror::finish`].
@@ -376,254 +377,6 @@ impl Mirror {
             self.doubts.remove(&id);
             self.readers.close(id);
             self.finish_file(id);
-        }
-    }
-
-    /// Opens a directory with `O_PATH`. `ESTALE`: it is not where it was, and the replica is told what is there.
-    fn open_directory(&mut self, id: NodeId) -> Result<Arc<OwnedFd>> {
-        if id == NodeId::ROOT {
-            return Ok(Arc::clone(&self.root));
-        } else if let Some(open) = self.open_directories.get(&id) {
-            return Ok(Arc::clone(open));
-        }
-        // From the nearest directory that is open, one at a time: so no path is too long, and each one is checked.
-        let mut below = vec![(id, self.place(id)?)];
-        let mut fd = loop {
-            let above = below[below.len() - 1].1.dir;
-            match self.open_directories.get(&above) {
-                _ if above == NodeId::ROOT => break Arc::clone(&self.root),
-                Some(open) => break Arc::clone(open),
-                None if below.len() >= DEPTH_MAX => return Err(Errno::LOOP),
-                None => below.push((above, self.place(above)?)),
-            }
-        };
-        if self.open_directories.len() >= OPEN_MAX {
-            self.open_directories.clear();
-        }
-        for (id, place) in below.into_iter().rev() {
-            let opened = self.open_at(&fd, &place, OFlags::DIRECTORY);
-            let identity = self.known(id)?.identity;
-            let is_shown = !self.is_of_container(&place) || self.devices == Some(id);
-            match opened {
-                Ok(opened) if is_shown && self.mounts.status_of(&opened)?.identity == identity => {
-                    fd = Arc::new(opened)
-                }
-                Ok(_) | Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => {
-                    return self.observe(&place).and(Err(Errno::STALE));
-                }
-                Err(errno) => return Err(errno),
-            }
-            self.open_directories.insert(id, Arc::clone(&fd));
-        }
-        Ok(fd)
-    }
-
-    /// Opens a name in a directory with `O_PATH` and these `flags`, without following a link.
-    fn open_at(&self, dir: &OwnedFd, place: &Place, flags: OFlags) -> Result<OwnedFd> {
-        let flags = flags | OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        match self.shared_memory_at(place) {
-            Some(directory) => directory.try_clone().map_err(content::errno),
-            None => rustix::fs::openat2(
-                dir,
-                place.name.as_bytes(),
-                flags,
-                Mode::empty(),
-                ResolveFlags::NO_SYMLINKS,
-            ),
-        }
-    }
-
-    /// Opens a file with `O_PATH`.
-    fn locate(&mut self, id: NodeId) -> Result<OwnedFd> {
-        if id == NodeId::ROOT {
-            return self.root.try_clone().map_err(content::errno);
-        }
-        let place = self.place(id)?;
-        let dir = self.open_directory(place.dir)?;
-        let fd = self.open_at(&dir, &place, OFlags::empty())?;
-        (self.mounts.status_of(&fd)?.identity == self.known(id)?.identity)
-            .then_some(fd)
-            .ok_or(Errno::STALE)
-    }
-
-    /// Opens a directory for reading.
-    fn open_listing(&mut self, dir: NodeId) -> Result<OwnedFd> {
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        rustix::fs::openat(self.open_directory(dir)?, c".", flags, Mode::empty())
-    }
-
-    fn status_at(&mut self, place: &Place) -> Result<Option<Status>> {
-        if self.devices == Some(place.dir) {
-            let directory = self.shared_memory_at(place).map(OwnedFd::try_clone);
-            return directory
-                .map(|fd| self.mounts.status_of(fd.map_err(content::errno)?))
-                .transpose();
-        }
-        let (dir, mount) = (
-            self.open_directory(place.dir)?,
-            self.known(place.dir)?.identity.mount,
-        );
-        match self.mounts.status_at((dir.as_fd(), mount), &place.name) {
-            Err(Errno::NOENT) => Ok(None),
-            found => found.map(Some),
-        }
-    }
-
-    /// Returns the file that has a name now, and tells the replica if that is news.
-    fn observe(&mut self, place: &Place) -> Result<Option<NodeId>> {
-        // An invalidation would detach the container's own mount.
-        if let Some(id) = self
-            .entry(place)
-            .flatten()
-            .filter(|_| self.is_of_container(place))
-        {
-            return Ok(Some(id));
-        }
-        let status = self.status_at(place)?;
-        let former = self.entry(place);
-        let id = self.take_in(place, status.as_ref());
-        if former != Some(id) {
-            let found = id
-                .zip(status)
-                .map(|(id, status)| self.describe(id, &status))
-                .transpose()?;
-            self.tell(place.dir, vec![(place.name.clone(), found)], false);
-        }
-        Ok(id)
-    }
-
-    /// As [`observe`](Self::observe), and tells the replica in any case.
-    fn announce(&mut self, place: &Place) -> Result<()> {
-        let entry = self.examine(place)?;
-        self.tell(place.dir, vec![(place.name.clone(), entry)], false);
-        Ok(())
-    }
-
-    /// Returns a name's file for a listing.
-    fn examine(&mut self, place: &Place) -> Result<Option<Found>> {
-        let status = self.status_at(place)?;
-        let id = self.take_in(place, status.as_ref());
-        id.zip(status)
-            .map(|(id, status)| self.describe(id, &status))
-            .transpose()
-    }
-
-    fn tell(&mut self, dir: NodeId, entries: Vec<(Name, Option<Found>)>, is_complete: bool) {
-        self.updates.push(Update::Entries {
-            dir,
-            entries,
-            is_complete,
-        });
-    }
-
-    /// Records what a name has been found to be.
-    fn take_in(&mut self, place: &Place, status: Option<&Status>) -> Option<NodeId> {
-        let former = self.entry(place).flatten();
-        let id = status.map(|status| {
-            let same = former.filter(|id| {
-                self.known(*id)
-                    .is_ok_and(|known| known.identity == status.identity)
-            });
-            let known = same.or_else(|| self.by_identity.get(&status.identity).copied());
-            known.unwrap_or_else(|| self.add(None, status))
-        });
-        let is_news = self.entry(place).is_some_and(|former| former != id);
-        if is_news {
-            self.find_name(place, [former, id]);
-        }
-        // Of several names this one is known to lead to the file.
-        let is_other_name = |id| self.place(id).is_ok_and(|last| last != *place);
-        if self.entry(place) != Some(id) || id.is_some_and(is_other_name) {
-            self.set_entry(place, id);
-        }
-        if let Some((id, status)) = id.zip(status) {
-            self.compare(id, status);
-            if is_news {
-                self.note_fresh(id);
-            }
-        }
-        id
-    }
-
-    /// Tells the replica if home has changed a file.
-    fn compare(&mut self, id: NodeId, status: &Status) {
-        let Some(known) = self
-            .nodes
-            .get_mut(&id)
-            .filter(|known| (known.stamp, known.mode) != (status.stamp, status.mode))
-        else {
-            return;
-        };
-        let former = std::mem::replace(&mut known.stamp, status.stamp);
-        let has_new_mode = std::mem::replace(&mut known.mode, status.mode) != status.mode;
-        self.watches
-            .audited
-            .extend(status.has_aliases().then_some(id));
-        if self.applying.is_changing(id) {
-            return;
-        }
-        known.epoch = known.epoch.wrapping_add(1);
-        if !self.doubts.is_empty() && self.doubts.remove(&id).is_some() {
-            // Only the mode may have changed, which no version has.
-            known.token = mounts::random();
-        }
-        let is_written = (former.size, former.mtime) != (status.stamp.size, status.stamp.mtime);
-        if is_written {
-            known.written = known.epoch;
-            self.unfinished.end(id);
-        }
-        match self.describe(id, status) {
-            Ok(found) => {
-                self.updates.push(Update::Changed(found));
-                match status.identity.kind {
-                    Kind::Directory if !has_new_mode => {}
-                    Kind::File if is_written => {
-                        self.find_stamp(id, Action::Written);
-                        self.note_fresh(id);
-                    }
-                    _ => self.find_stamp(id, Action::Touched),
-                }
-            }
-            // It is not at its last name any more. Wherever it is found next, the change is news.
-            Err(_) => _ = self.known_mut(id).map(|known| known.stamp = former),
-        }
-    }
-
-    /// Tells the replica a file's attributes in any case.
-    fn refresh(&mut self, id: NodeId) -> Result<()> {
-        let status = self.restat(id)?;
-        let found = self.describe(id, &status)?;
-        self.updates.push(Update::Changed(found));
-        Ok(())
-    }
-
-    /// Returns the present status of a file, and tells the replica if that is news. `ESTALE`: the file has lost its names.
-    fn restat(&mut self, id: NodeId) -> Result<Status> {
-        if id == NodeId::ROOT {
-            let status = self.mounts.status_of(&*self.root)?;
-            self.compare(id, &status);
-            return Ok(status);
-        }
-        loop {
-            let place = self.place(id)?;
-            let identity = self.known(id)?.identity;
-            let status = self.status_at(&place)?;
-            let is_copy = |other: Identity| {
-                (other.mount, other.kind) == (identity.mount, identity.kind)
-                    && self.applying.is_changing(id)
-                    && self.is_on_overlay(id)
-            };
-            if let Some(status) =
-                status.filter(|status| status.identity == identity || is_copy(status.identity))
-            {
-                if status.identity != identity {
-                    self.reidentify(id, status.identity)?;
-                }
-                self.compare(id, &status);
-                return Ok(status);
-            } else if self.observe(&place)? == Some(id) {
-                return Err(Errno::STALE);
-            }
         }
     }
 }

@@ -8,7 +8,7 @@ use protocol::{Kind, Sender};
 use serde::Serialize;
 use sys::thread::lock;
 
-use crate::{threads, wire};
+use crate::{encoding, threads};
 
 /// The size up to which a frame is filled.
 const FRAME_BYTES: usize = 256 << 10;
@@ -46,7 +46,7 @@ impl<T: Serialize + 'static> Outbox<T> {
     /// Queues a message. The lane's receiver finds out if the lane is lost.
     pub(crate) fn send(&self, message: &T) {
         let mut encoded = Vec::new();
-        wire::encode(message, &mut encoded);
+        encoding::encode(message, &mut encoded);
         let mut queue = lock(&self.queue);
         if queue.is_lost {
             return;

@@ -15,7 +15,7 @@ use replica::SpoolId;
 use replica::salvage::{Departure, Origin, Outcome, Salvage};
 use serde::{Deserialize, Serialize};
 
-use crate::wire;
+use crate::encoding;
 pub(crate) use replay::{Replayed, replay};
 pub(crate) use shelf::{Draft, Purpose, Saved, Shelf};
 pub use summary::Summary;
@@ -73,7 +73,7 @@ pub(crate) fn write(
 ) -> io::Result<()> {
     let put = |at: &mut u64, item: Item| {
         let mut bytes = vec![0; 4];
-        wire::encode(&item, &mut bytes);
+        encoding::encode(&item, &mut bytes);
         let length = bytes.len() as u32 - 4;
         bytes[..4].copy_from_slice(&length.to_le_bytes());
         out.write_all_at(&bytes, *at)
@@ -117,7 +117,7 @@ pub(crate) fn read(file: &File) -> io::Result<Contents> {
         let length = take(&mut at, 4)?.try_into().map(u32::from_le_bytes).ok();
         let length = length.filter(|length| *length <= ITEM_BYTES_MAX);
         let item = take(&mut at, length.ok_or_else(damaged)? as usize)?;
-        match wire::decode(&mut &item[..]).or(Err(damaged()))? {
+        match encoding::decode(&mut &item[..]).or(Err(damaged()))? {
             Item::Departure(departure) => contents.departures.push(departure),
             Item::Outcome(outcome) => {
                 let written = outcome.parts.iter().filter(|(by, _)| *by == Origin::Job);

@@ -22,9 +22,9 @@ use node::probes::DOUBT_AFTER;
 use replica::{Level, Seq};
 use sys::thread::lock;
 
+use crate::flow::{Closing, Flow, StreamId};
 use crate::job::Channel;
 use crate::threads;
-use crate::wire::{Closing, Flow, StreamId};
 use medium::{Medium, Piece};
 use passed::Descriptors;
 

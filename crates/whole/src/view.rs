@@ -6,8 +6,8 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::mirror::OWN_DIRECTORIES;
-
+/// Directories of the root that a container has for itself.
+pub(crate) const OWN_DIRECTORIES: [&str; 3] = ["proc", "sys", "dev"];
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct View {
     /// The inode number of the mount namespace.

@@ -9,13 +9,12 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use protocol::LaneError;
 use replica::{Change, Found, Lock, NodeId, Request, Seq, Time, Update};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
-use sys::terminal::{Modes, Size};
 
+pub use crate::encoding::{decode, encode, receive};
+pub use crate::flow::{Closing, Flow, JobId, Passed, StreamId, Ticket};
 pub use crate::job::{Exit, Spec};
 pub use crate::record::Record;
 pub use crate::saved::Summary;
@@ -26,78 +25,6 @@ pub const VERSION: u16 = 5;
 /// The numbers in the first frame of each lane.
 pub const CONTROL_LANE: u64 = 1;
 pub const LOG_LANE: u64 = 2;
-/// Most memory that one decoded message may claim.
-const DECODED_BYTES_MAX: usize = 32 << 20;
-
-/// Counts a container's jobs from 1.
-pub type JobId = u64;
-
-/// Counts a container's questions.
-pub type Ticket = u64;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum StreamId {
-    /// A job, and an index into its streams.
-    Inherited(JobId, u16),
-    /// The connection that this question has asked for.
-    Outgoing(Ticket),
-    /// A connection that home has accepted.
-    Incoming(u64),
-    /// A descriptor that has been passed over a connection.
-    Passed {
-        connection: u64,
-        is_incoming: bool,
-        number: u32,
-    },
-}
-
-impl StreamId {
-    /// Returns the id of a descriptor that is passed over this stream. `None`: it is no connection.
-    pub(crate) fn passed(self, number: u32) -> Option<StreamId> {
-        let (StreamId::Outgoing(connection) | StreamId::Incoming(connection)) = self else {
-            return None;
-        };
-        Some(StreamId::Passed {
-            connection,
-            is_incoming: matches!(self, StreamId::Incoming(_)),
-            number,
-        })
-    }
-
-    /// Returns the stream that takes in the steps of this stream.
-    pub(crate) fn carrier(self) -> StreamId {
-        match self {
-            StreamId::Passed {
-                connection,
-                is_incoming: true,
-                ..
-            } => StreamId::Incoming(connection),
-            StreamId::Passed { connection, .. } => StreamId::Outgoing(connection),
-            own => own,
-        }
-    }
-}
-
-/// What the receiver of a passed descriptor gets.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub enum Passed {
-    /// A pipe that it reads.
-    Input,
-    /// A pipe that it writes.
-    Output,
-    Socket,
-    Terminal(Modes, Size),
-}
-
-/// What has become of a file that gives no more bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Closing {
-    /// The socket is still open.
-    Shutdown,
-    Close,
-    /// The connection has failed.
-    Reset,
-}
 
 /// What a call in the container needs of home.
 #[derive(Debug, Serialize, Deserialize)]
@@ -129,30 +56,6 @@ pub enum Question {
 
 /// The lock that [`Question::TestLock`] has found, or an errno.
 pub type Answer = Result<Option<Record>, i32>;
-
-/// One step of a stream.
-#[derive(Debug, Serialize, Deserialize)]
-pub enum Flow {
-    /// Bytes, which are passed on when home has applied the log up to `after`. Those that are only `peeked` are credited when the
-    /// job has read them.
-    Data {
-        after: Seq,
-        bytes: ByteBuf,
-        is_peeked: bool,
-    },
-    /// No more bytes follow.
-    End { after: Seq, how: Closing },
-    /// So many more bytes have been passed on.
-    Credit(u32),
-    /// Nobody reads any more.
-    Closed,
-    /// The next bytes come with these descriptors, whose streams have these numbers.
-    Pass(Vec<(u32, Passed)>),
-    /// The receiver of a passed terminal has set its modes.
-    Modes(Modes),
-    /// A passed terminal has another size.
-    Size(Size),
-}
 
 /// A part of one of home's files.
 #[derive(Debug, Serialize, Deserialize)]
@@ -313,40 +216,4 @@ pub struct Process {
 pub struct Batch {
     pub changes: Vec<Change>,
     pub reached: Seq,
-}
-
-fn config() -> impl bincode::config::Config {
-    bincode::config::standard().with_limit::<DECODED_BYTES_MAX>()
-}
-
-/// Appends a message to `out`.
-pub fn encode(message: &impl Serialize, out: &mut Vec<u8>) {
-    // It fails only for types that have no length, and there are none among the messages.
-    let _ = bincode::serde::encode_into_std_write(message, out, config());
-}
-
-/// Takes the first message from `bytes`.
-///
-/// # Errors
-/// It is malformed.
-pub fn decode<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, LaneError> {
-    let (message, taken) = bincode::serde::decode_from_slice(bytes, config())
-        .or(Err(LaneError::Refused("a malformed message")))?;
-    *bytes = &bytes[taken..];
-    Ok(message)
-}
-
-/// Returns the messages of the next frame.
-///
-/// # Errors
-/// The lane has ended, or the frame is malformed.
-pub fn receive<T: DeserializeOwned>(
-    receiver: &mut protocol::Receiver,
-) -> Result<Vec<T>, LaneError> {
-    let frame = receiver.recv()?;
-    if frame.kind != protocol::Kind::Whole {
-        return Err(LaneError::Refused("a frame of another kind"));
-    }
-    let mut rest = frame.payload;
-    std::iter::from_fn(|| (!rest.is_empty()).then(|| decode(&mut rest))).collect()
 }

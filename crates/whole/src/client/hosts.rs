@@ -17,9 +17,9 @@ use node::linger;
 use protocol::transport::key_bytes::{random_bytes, to_hex};
 
 use super::Options;
-use crate::deputy::{DEPUTY, Setup, Way};
 use crate::local;
 use crate::requests::{self, Request};
+use crate::setup::{DEPUTY, Setup, Way};
 use crate::view::{self, View};
 
 /// Most containers on one host that later jobs can find, each with another view of the files.

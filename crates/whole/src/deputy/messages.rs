@@ -7,7 +7,7 @@ use confine::hints::Denial;
 use protocol::Receiver;
 use sys::thread::lock;
 
-use super::{Deputy, fifos, files, network};
+use super::{Deputy, answers, fifos, network};
 use crate::mirror::Mirror;
 use crate::requests::Started;
 use crate::sockets::Endpoint;
@@ -24,7 +24,7 @@ impl Deputy {
     /// Serves the control lane. Returns why it has ended.
     pub(super) fn listen(self: &Arc<Self>, mut receiver: Receiver) -> String {
         loop {
-            while !receiver.is_ready() && files::prefetch(self) {}
+            while !receiver.is_ready() && answers::prefetch(self) {}
             self.host.drain_to(QUEUED_BYTES_MAX);
             let heard = wire::receive(&mut receiver).map_err(|error| error.to_string());
             lock(&self.state).heard = Some(Instant::now());
@@ -64,12 +64,12 @@ impl Deputy {
                     })
                 });
             }
-            ToHome::Request(request) => files::answer(self, request)?,
+            ToHome::Request(request) => answers::answer(self, request)?,
             ToHome::Fetch {
                 node,
                 index,
                 is_awaited,
-            } => files::send_chunk(self, node, index, is_awaited),
+            } => answers::send_chunk(self, node, index, is_awaited),
             ToHome::Used(used) => lock(&self.mirror).note_used(&used),
             ToHome::Open(open) => self.with_mirror(|mirror| mirror.hold(&open)),
             ToHome::Stream(id, flow) => self.pass_on(id, flow)?,
@@ -158,7 +158,7 @@ impl Deputy {
     }
 
     fn answer(self: &Arc<Self>, ticket: Ticket, question: Question) {
-        self.host.drain_to(files::QUEUED_BYTES_MAX);
+        self.host.drain_to(answers::QUEUED_BYTES_MAX);
         let answer = match question {
             Question::Lock(node, lock) => self
                 .with_mirror(|mirror| mirror.lock(node, lock))

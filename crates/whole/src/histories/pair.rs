@@ -10,7 +10,6 @@ use replica::{
     CHUNK_BYTES, Change, Effect, Extent, Kind, Name, NewMode, NodeId, Place, Refusal, Replica, Seq,
     SetAttr, SpoolId, Step, Unmade, Update, Version, Write,
 };
-
 use rustix::io::Errno;
 
 use super::Tree;

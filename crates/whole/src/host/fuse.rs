@@ -1,36 +1,36 @@
 //! The kernel's requests for the container's files. It caches names, attributes, listings and pages until it is told
 //! otherwise, sends no opens, and writes through.
 
+mod attributes;
 mod names;
+mod writes;
 
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use fuser::{
-    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo,
-    InitFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyStatx,
-    ReplyWrite, ReplyXattr, Request, StatxAttr, StatxMask, TimeOrNow, WriteFlags,
+    BsdFileFlags, Errno, FileHandle, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig,
+    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request,
+    StatxAttr, StatxMask, TimeOrNow, WriteFlags,
 };
-use replica::{Kind, Name, NewMode, NodeId, Place, Refusal, Replica, SetAttr, Stat, Time, Write};
-use sys::confinement::NOBODY;
+use replica::{Kind, Name, NewMode, NodeId, Place, Refusal, Replica, SetAttr, Stat, Time};
 use sys::process::Ids;
 
 use super::files::Files;
 use super::watchers::ECHO_TIME;
 use super::{chunks, stale};
-use crate::{clock, threads};
+use crate::clock;
+use attributes::{answer_attr, attributes, file_type, of_entry, system_time, time};
 
 const FOREVER: Duration = Duration::from_secs(1 << 30);
 /// Most reads ahead and writes of mapped pages that are under way.
 const BACKGROUND_MAX: u16 = 256;
 const WRITE_BYTES_MAX: u32 = 1 << 20;
-/// Programs write in pieces of this size, and each write is a request.
-const BLOCK_BYTES: u32 = 64 << 10;
 const WANTED: [InitFlags; 7] = [
     // A directory's default list takes the place of the umask.
     InitFlags::FUSE_DONT_MASK,
@@ -68,91 +68,6 @@ fn errno(refusal: Refusal) -> Errno {
         Refusal::Denied(_) => Errno::EACCES,
         Refusal::Miss(_) | Refusal::Await(_) => Errno::EIO,
     }
-}
-
-fn system_time(time: Time) -> SystemTime {
-    let seconds = Duration::from_secs(time.seconds.unsigned_abs());
-    let whole = if time.seconds < 0 {
-        UNIX_EPOCH.checked_sub(seconds)
-    } else {
-        UNIX_EPOCH.checked_add(seconds)
-    };
-    whole
-        .and_then(|whole| whole.checked_add(Duration::from_nanos(time.nanos.into())))
-        .unwrap_or(UNIX_EPOCH)
-}
-
-fn time(time: TimeOrNow, now: Time) -> Time {
-    let TimeOrNow::SpecificTime(time) = time else {
-        return now;
-    };
-    let nanos = time.duration_since(UNIX_EPOCH).map_or_else(
-        |before| -(before.duration().as_nanos() as i128),
-        |after| after.as_nanos() as i128,
-    );
-    Time {
-        seconds: nanos.div_euclid(1_000_000_000) as i64,
-        nanos: nanos.rem_euclid(1_000_000_000) as u32,
-    }
-}
-
-fn file_type(kind: Kind) -> FileType {
-    match kind {
-        Kind::File => FileType::RegularFile,
-        Kind::Directory => FileType::Directory,
-        Kind::Symlink => FileType::Symlink,
-        Kind::Fifo => FileType::NamedPipe,
-        Kind::Socket => FileType::Socket,
-        Kind::CharDevice => FileType::CharDevice,
-        Kind::BlockDevice => FileType::BlockDevice,
-    }
-}
-
-fn attributes(stat: &Stat, ids: Ids) -> FileAttr {
-    // An id that the container lacks is shown as nobody's.
-    let other = |own| if own == NOBODY { NOBODY - 1 } else { NOBODY };
-    FileAttr {
-        ino: INodeNo(stat.ino),
-        size: stat.size,
-        blocks: stat.blocks,
-        atime: system_time(stat.atime),
-        mtime: system_time(stat.mtime),
-        ctime: system_time(stat.ctime),
-        crtime: UNIX_EPOCH,
-        kind: file_type(stat.kind),
-        perm: stat.mode,
-        nlink: stat.nlink,
-        uid: if stat.has_own_user {
-            ids.uid
-        } else {
-            other(ids.uid)
-        },
-        gid: if stat.has_own_group {
-            ids.gid
-        } else {
-            other(ids.gid)
-        },
-        rdev: 0,
-        blksize: BLOCK_BYTES,
-        flags: 0,
-    }
-}
-
-/// Returns the attributes for an entry, and for how long they hold. fuser takes their inode number for the file's id. So where the two
-/// differ, the kernel has to ask again before it shows them.
-fn of_entry(stat: &Stat, ids: Ids) -> (FileAttr, Duration) {
-    let attr = FileAttr {
-        ino: INodeNo(stat.node.0),
-        ..attributes(stat, ids)
-    };
-    (
-        attr,
-        if stat.ino == stat.node.0 && !stat.is_provisional {
-            FOREVER
-        } else {
-            Duration::ZERO
-        },
-    )
 }
 
 fn answer_empty(reply: ReplyEmpty, result: Result<(), i32>) {
@@ -242,20 +157,6 @@ impl Server {
                 move |stat| done(stat, lasts),
             );
         });
-    }
-}
-
-fn answer_attr(reply: ReplyAttr, stat: Result<Stat, i32>, ids: Ids, lasts: Duration) {
-    match stat {
-        Ok(stat) => reply.attr(&lasts, &attributes(&stat, ids)),
-        Err(errno) => reply.error(Errno::from_i32(errno)),
-    }
-}
-
-fn answer_write(reply: ReplyWrite, write: Write, result: Result<(), Refusal>) {
-    match result {
-        Ok(()) => reply.written(write.bytes as u32),
-        Err(refusal) => reply.error(errno(refusal)),
     }
 }
 
@@ -552,27 +453,7 @@ impl fuser::Filesystem for Server {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let (id, is_of_mapping) = (self.node(ino), how.contains(WriteFlags::FUSE_WRITE_CACHE));
-        let is_append = flags.0 & libc::O_APPEND != 0 && !is_of_mapping;
-        let write = Write {
-            offset: (!is_append).then_some(offset),
-            bytes: data.len() as u64,
-            is_of_mapping,
-        };
-        if how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) {
-            // The write is refused for the same reason.
-            let _ = self.at_once(|replica| replica.drop_privileges(id, clock::now()));
-        }
-        match self.files.write(id, write, data) {
-            Err(Refusal::Await(seq)) => {
-                let (files, data) = (Arc::clone(&self.files), data.to_vec());
-                // Without a thread the reply is dropped, which fails the call.
-                let _ = threads::spawn("write", move || {
-                    answer_write(reply, write, files.write_after(seq, id, write, &data))
-                });
-            }
-            written => answer_write(reply, write, written),
-        }
+        self.take_write(self.node(ino), offset, data, (how, flags), reply);
     }
 
     fn fallocate(

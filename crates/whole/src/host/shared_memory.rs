@@ -15,7 +15,7 @@ use replica::CHUNK_BYTES;
 
 use super::mounts::locate;
 use crate::by_proc;
-use crate::mirror::conflict_names;
+use crate::entries::conflict_names;
 use crate::untold::NAMED_MAX;
 use crate::view::SHARED_MEMORY;
 

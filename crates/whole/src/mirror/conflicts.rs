@@ -4,19 +4,17 @@ use std::fs::File;
 use std::path::Path;
 
 use foldhash::{HashMap, HashSet};
-use replica::{CHUNK_BYTES, Change, Kind, Name, NodeId, Place, Seen, Update};
+use replica::{CHUNK_BYTES, Change, Kind, NodeId, Place, Seen, Update};
 use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::io::{Errno, Result};
 
 use super::Mirror;
 use super::content::{errno, read_chunk};
 use super::status::Status;
+use crate::entries::conflict_names;
 
 /// Most problems that wait for the user. Further ones are counted.
 const PROBLEMS_MAX: usize = 20;
-/// Most names that are tried for a conflicting file, and the bytes of its own name that they keep.
-const NAMES_MAX: u32 = 1000;
-const STEM_BYTES_MAX: usize = 160;
 
 #[derive(Default)]
 pub(super) struct Conflicts {
@@ -84,16 +82,6 @@ impl Conflicts {
             false => self.untold += 1,
         }
     }
-}
-
-/// Returns the names to try for the version of file `name` that a job on `host` has made.
-pub(crate) fn conflict_names(name: &[u8], host: &str) -> impl Iterator<Item = Name> {
-    let stem = &name[..name.len().min(STEM_BYTES_MAX)];
-    let host = host.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
-    (1..=NAMES_MAX).filter_map(move |number| {
-        let suffix = format!(".conflict-{host:.64}-{number}");
-        Name::new(&[stem, suffix.as_bytes()].concat())
-    })
 }
 
 /// Whether git overwrites a file without a lock at each commit or fetch. Natively the last writer wins, too.

@@ -11,6 +11,7 @@ use rustix::io::Result;
 use serde_bytes::{ByteBuf, Bytes};
 
 use super::{Lends, Mirror, by_proc};
+use crate::entries::kind_of;
 
 /// Most bytes of the extended attributes of one file that a replica gets.
 const XATTR_BYTES_MAX: usize = 64 << 10;
@@ -53,18 +54,6 @@ pub(super) struct Status {
     atime: Time,
     born: Option<Time>,
     seal: Seal,
-}
-
-pub(crate) fn kind_of(file_type: FileType) -> Kind {
-    match file_type {
-        FileType::Directory => Kind::Directory,
-        FileType::Symlink => Kind::Symlink,
-        FileType::Fifo => Kind::Fifo,
-        FileType::Socket => Kind::Socket,
-        FileType::CharacterDevice => Kind::CharDevice,
-        FileType::BlockDevice => Kind::BlockDevice,
-        FileType::RegularFile | FileType::Unknown => Kind::File,
-    }
 }
 
 impl Status {

@@ -19,7 +19,7 @@ use replica::{Kind, Time, is_shown_xattr};
 use rustix::fs::{AtFlags, CWD, FallocateFlags, FileType, Mode, XattrFlags};
 
 use crate::clock::timestamps;
-use crate::mirror::{conflict_names, kind_of};
+use crate::entries::{conflict_names, kind_of};
 
 /// What a replay has to tell.
 #[derive(Debug, Default)]

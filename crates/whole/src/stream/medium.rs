@@ -12,8 +12,8 @@ use sys::terminal::{self, LOCAL_FLAGS, Modes, Size};
 use sys::thread::lock;
 
 use super::End;
+use crate::flow::StreamId;
 use crate::pty::{self, Output};
-use crate::wire::StreamId;
 
 pub(super) enum Medium {
     Plain,

@@ -16,8 +16,8 @@ use sys::thread::lock;
 
 use super::medium::Medium;
 use super::{End, Stream};
+use crate::flow::{Flow, Passed, StreamId};
 use crate::job::Channel;
-use crate::wire::{Flow, Passed, StreamId};
 use crate::{pty, threads};
 
 /// Most descriptors of one connection that are relayed at once.

@@ -1,15 +1,10 @@
-//! The deputy's threads at the [mirror](crate::mirror).
+//! Answers the host's requests for listings and content, from the [mirror](crate::mirror).
 
-use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use confine::grants::Index;
-use nix::poll::PollFlags;
-use protocol::{LaneError, Receiver, Sender};
 use replica::{NodeId, Request, Update};
 use rustix::io::Errno;
 use sys::thread::lock;
@@ -17,19 +12,11 @@ use sys::thread::lock;
 use super::{Deputy, Setup, libraries};
 use crate::journal::Journal;
 use crate::mirror::Mirror;
-use crate::threads;
-use crate::wire::{self, Batch, Chunk, ToHost, Welcome};
+use crate::wire::{Chunk, ToHost, Welcome};
 
 /// Most bytes that wait for the link before another request is answered, and before a listing is sent that nobody has asked for.
 pub(super) const QUEUED_BYTES_MAX: usize = 4 << 20;
 const PREFETCHED_BYTES_MAX: usize = 256 << 10;
-/// Home's changes are gathered for this long.
-const GATHER: Duration = Duration::from_millis(8);
-/// Changes that inotify misses are looked for after this time, or after so many times as long as the last search took.
-const PATROL_EVERY: Duration = Duration::from_secs(1);
-const PATROL_PART: u32 = 50;
-/// How long the control lane is read after the log's lane has closed. The ends of jobs and their last output may still be on it.
-const LAST_MESSAGES_WITHIN: Duration = Duration::from_secs(60);
 /// Most process ids that the host is told.
 const PIDS_MAX: usize = 64 << 10;
 
@@ -59,7 +46,7 @@ pub(super) fn begin(
 }
 
 /// Whether a process could need home's files. Call it under the mirror's lock, under which jobs start.
-fn is_in_use(deputy: &Deputy) -> bool {
+pub(super) fn is_in_use(deputy: &Deputy) -> bool {
     lock(&deputy.state).has_processes()
 }
 
@@ -121,69 +108,4 @@ pub(super) fn prefetch(deputy: &Deputy) -> bool {
         deputy.host.drain_to(PREFETCHED_BYTES_MAX);
     }
     has_sent
-}
-
-/// Applies the log until its lane ends.
-pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, Receiver)) {
-    loop {
-        let batches = match wire::receive::<Batch>(&mut receiver) {
-            Ok(batches) => batches,
-            Err(error) => {
-                if !matches!(error, LaneError::Refused(_)) {
-                    drop(deputy.wait_within(LAST_MESSAGES_WITHIN, |_| false));
-                }
-                return deputy.lose(error.to_string());
-            }
-        };
-        for Batch { changes, reached } in batches {
-            deputy.host.drain_to(4 * QUEUED_BYTES_MAX);
-            let (reached, problems, excess, broken) = deputy.with_mirror(|mirror| {
-                (
-                    mirror.apply(changes, reached),
-                    mirror.take_problems(),
-                    mirror.excess(),
-                    mirror.broken_promise(),
-                )
-            });
-            if let Some(why) = broken {
-                lock(&deputy.state).add_problems(&problems);
-                return deputy.lose(why);
-            }
-            deputy.twins.advance(deputy, reached);
-            deputy.change(|state| {
-                state.applied = state.applied.max(reached);
-                state.add_problems(&problems);
-            });
-            // Only now, because the container may end at once.
-            deputy.host.send(&ToHost::Acknowledged(reached));
-            if let Some(why) = excess {
-                return deputy.lose(why);
-            }
-        }
-    }
-}
-
-/// Tells the host of home's changes, while it has processes.
-pub(super) fn watch(deputy: &Arc<Deputy>) {
-    let events = lock(&deputy.mirror).events();
-    let mut patrol_at = Instant::now() + PATROL_EVERY;
-    while deputy.wait(|state| state.has_processes()).lost.is_none() {
-        let files = [events
-            .as_ref()
-            .map(|events| (events.as_fd(), PollFlags::POLLIN))];
-        threads::poll(
-            files,
-            Some(patrol_at.saturating_duration_since(Instant::now())),
-        );
-        std::thread::sleep(GATHER);
-        deputy.host.drain_to(4 * QUEUED_BYTES_MAX);
-        deputy.with_mirror(|mirror| match Instant::now() {
-            _ if !is_in_use(deputy) => {}
-            began if began >= patrol_at => {
-                mirror.patrol();
-                patrol_at = Instant::now() + PATROL_EVERY.max(PATROL_PART * began.elapsed());
-            }
-            _ => mirror.catch_up(),
-        });
-    }
 }

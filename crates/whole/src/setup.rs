@@ -1,0 +1,71 @@
+//! What mosexec starts a deputy with.
+
+use std::path::PathBuf;
+
+use confine::grants::Grant;
+use serde::{Deserialize, Serialize};
+
+/// The deputy's name, and its first argument.
+pub const DEPUTY: &str = "homenode-whole";
+
+/// What a job under `--confine` may use.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Confined {
+    /// Files and directories.
+    pub grants: Vec<Grant>,
+    /// Whether it may use the network.
+    pub net: bool,
+}
+
+/// What the deputy reads from its standard output, as JSON.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Setup {
+    pub(crate) programs: PathBuf,
+    pub(crate) host: String,
+    pub(crate) way: Way,
+    /// Name and key of this node, as tools know it.
+    pub(crate) home: String,
+    pub(crate) cluster: Option<String>,
+    /// Seconds for which a silent host is waited for, if the user has set that.
+    pub(crate) timeout_s: Option<u64>,
+    pub(crate) confined: Option<Confined>,
+}
+
+/// Who starts the host's runtime.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Way {
+    /// The deputy itself, on this machine.
+    Embedded,
+    /// This node's daemon.
+    Cluster,
+    /// The daemon with this name, which has logged in.
+    Ssh(String),
+}
+
+impl Setup {
+    /// Returns the advice for the case that the host has saved changes. It must not lead the user to give that host more rights.
+    pub(crate) fn how_to_fetch(&self) -> String {
+        let (host, confine) = (
+            &self.host,
+            self.confined.as_ref().map_or("", |_| " --confine"),
+        );
+        let option = match self.way {
+            Way::Embedded => "--embedded",
+            Way::Cluster => "--on",
+            Way::Ssh(_) => "--ssh",
+        };
+        format!(
+            "`mosexec --whole {option} {host}{confine} --fetch` gets them, and --discard drops them"
+        )
+    }
+}
+
+impl Way {
+    /// Returns the name of the login's daemon.
+    pub(crate) fn daemon(&self) -> Option<&str> {
+        match self {
+            Way::Ssh(name) => Some(name),
+            Way::Embedded | Way::Cluster => None,
+        }
+    }
+}
