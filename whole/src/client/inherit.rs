@@ -1,0 +1,306 @@
+//! Finds out all that the command would inherit from mosexec.
+
+use std::ffi::OsString;
+use std::fs::{self, File, Metadata};
+use std::io::{Seek, SeekFrom};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::PathBuf;
+
+use anyhow::{Context, ensure};
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::sys::socket::{SockType, getsockopt, sockopt};
+use sys::proc_text::{self, fdinfo::FdInfo, stat::Field};
+use sys::{limits, process};
+
+use super::Options;
+use super::terminal::Terminal;
+use crate::shared::job::{Channel, FILES_MAX, Inherited, Source, Spec, WORD_BYTES_MAX};
+use crate::shared::view::is_of_container;
+
+/// The devices that the container has, by their minor numbers.
+const MEMORY_DEVICES: [(u32, &str); 5] = [
+    (3, "/dev/null"),
+    (5, "/dev/zero"),
+    (7, "/dev/full"),
+    (8, "/dev/random"),
+    (9, "/dev/urandom"),
+];
+/// The flags of an open file that it is opened with again.
+const KEPT_FLAGS: i32 =
+    libc::O_ACCMODE | libc::O_APPEND | libc::O_NONBLOCK | libc::O_PATH | libc::O_DIRECTORY;
+/// The words of `MAKEFLAGS` that name a jobserver.
+const JOBSERVER: [&[u8]; 2] = [b"--jobserver-auth=", b"--jobserver-fds="];
+
+pub(super) struct Inheritance {
+    pub(super) spec: Spec,
+    /// The file of each of the spec's.
+    files: Vec<File>,
+    terminal: Option<Terminal>,
+}
+
+/// An inherited file, and all its descriptors.
+struct Open {
+    numbers: Vec<i32>,
+    file: File,
+    meta: Metadata,
+    flags: i32,
+}
+
+impl Inheritance {
+    /// Takes over the descriptors. Call it before any is opened that an exec would keep.
+    pub(super) fn take(options: &Options) -> anyhow::Result<Inheritance> {
+        sys::inherited::restore();
+        let status = proc_text::read("/proc/self/status").context("read /proc/self/status")?;
+        let set = |name| proc_text::set_field(&status, name).unwrap_or(0);
+        let limits = (0..limits::KINDS)
+            .map(|kind| limits::get(0, kind).map(|limit| (limit.soft, limit.hard)))
+            .collect::<Result<_, _>>()?;
+        limits::raise(0, limits::RLIMIT_NOFILE, limits::UNLIMITED)?;
+        let open = open_files().context("examine the inherited descriptors")?;
+        ensure!(
+            open.len() <= FILES_MAX,
+            "--whole passes on at most {FILES_MAX} open files, and there are {}: close some",
+            open.len()
+        );
+        let is_in_pipeline = open
+            .iter()
+            .any(|open| open.numbers.contains(&1) && open.meta.file_type().is_fifo());
+        let terminal = Terminal::find(open.iter().map(|open| &open.file), is_in_pipeline);
+        let described = open.into_iter().filter_map(|open| {
+            Some((
+                Inherited {
+                    source: open.source(terminal.as_ref())?,
+                    numbers: open.numbers,
+                },
+                open.file,
+            ))
+        });
+        let (inherited, files) = described.unzip();
+        let mut spec = Spec {
+            task: options.task,
+            host: String::new(),
+            is_confined: options.confined.is_some(),
+            command: options.command.clone(),
+            environment: std::env::vars_os().collect(),
+            directory: directory()?.into(),
+            umask: proc_text::status_field(&status, "Umask:")
+                .and_then(|mask| u32::from_str_radix(mask, 8).ok())
+                .unwrap_or(0o022),
+            limits,
+            nice: proc_text::stat::field(std::process::id().cast_signed(), Field::Nice)
+                .unwrap_or(0),
+            blocked: set("SigBlk:"),
+            ignored: set("SigIgn:"),
+            files: inherited,
+            terminal: terminal
+                .as_ref()
+                .map(Terminal::describe)
+                .transpose()
+                .context("examine the terminal")?,
+            terminals: super::terminal::numbers(),
+            interpreters: crate::shared::interpreters::own(),
+            jobs: options.jobs,
+        };
+        leave_jobserver(&mut spec);
+        let words = spec.command.iter().chain(
+            spec.environment
+                .iter()
+                .flat_map(|(name, value)| [name, value]),
+        );
+        let bytes: usize = words.map(|word| word.len() + 4).sum();
+        ensure!(
+            bytes <= WORD_BYTES_MAX,
+            "--whole passes on at most {WORD_BYTES_MAX} bytes of arguments and environment, and there are {bytes}: use xargs"
+        );
+        Ok(Inheritance {
+            spec,
+            files,
+            terminal,
+        })
+    }
+
+    /// Returns the files that the deputy relays.
+    pub(super) fn streams(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        let all = self.spec.files.iter().zip(&self.files);
+        all.filter(|(inherited, _)| matches!(inherited.source, Source::Stream(_)))
+            .map(|(_, file)| file.as_fd())
+    }
+
+    /// Closes those files, so that they end when the job closes them. Only standard error stays, for messages.
+    pub(super) fn release(&mut self) -> std::io::Result<Option<Terminal>> {
+        let mut kinds = self.spec.files.iter();
+        self.files.retain(|_| {
+            kinds
+                .next()
+                .is_some_and(|inherited| matches!(inherited.source, Source::Path { .. }))
+        });
+        process::discard(0..2).map(|()| self.terminal.take())
+    }
+
+    /// Moves the files that the job has opened again to where it has left them.
+    pub(super) fn take_offsets(&self, offsets: &[Option<u64>]) {
+        let before = self.spec.files.iter().filter_map(|file| {
+            if let Source::Path { offset, .. } = file.source {
+                Some(offset)
+            } else {
+                None
+            }
+        });
+        for ((mut file, after), before) in self.files.iter().zip(offsets).zip(before) {
+            // A directory's offsets mean nothing here.
+            after
+                .filter(|after| {
+                    *after != before && file.metadata().is_ok_and(|meta| meta.is_file())
+                })
+                .map(|after| file.seek(SeekFrom::Start(after)));
+        }
+    }
+}
+
+fn directory() -> anyhow::Result<PathBuf> {
+    let directory =
+        std::env::current_dir().context("--whole needs the path of the working directory")?;
+    ensure!(
+        !is_of_container(&directory),
+        "a job under --whole has its own /proc, /sys and /dev, and cannot work in {}: change to another directory",
+        directory.display()
+    );
+    Ok(directory)
+}
+
+fn open_files() -> std::io::Result<Vec<Open>> {
+    let own = std::process::id().cast_signed();
+    let is_inherited = |fd: &i32| {
+        FdInfo::of(own, *fd)
+            .ok()
+            .and_then(|info| info.flags())
+            .is_some_and(|flags| flags & libc::O_CLOEXEC == 0)
+    };
+    let numbers = Vec::from_iter(proc_text::descriptors(own)?.filter(is_inherited));
+    let mut all = Vec::<Open>::new();
+    for (number, fd) in numbers
+        .into_iter()
+        .filter_map(|number| Some((number, process::inherited(number)?)))
+    {
+        // A standard descriptor stays open.
+        let file = File::from(if number <= 2 {
+            std::mem::ManuallyDrop::new(fd).try_clone()?
+        } else {
+            fd
+        });
+        let open = Open {
+            numbers: vec![number],
+            meta: file.metadata()?,
+            flags: fcntl(&file, FcntlArg::F_GETFL)?,
+            file,
+        };
+        match all.iter_mut().find(|other| other.is_same(&open)) {
+            Some(other) => other.numbers.push(number),
+            None => all.push(open),
+        }
+    }
+    Ok(all)
+}
+
+impl Open {
+    /// Whether both have to share a stream, so that their bytes keep their order.
+    fn is_same(&self, other: &Open) -> bool {
+        let own = std::process::id().cast_signed();
+        let has_offset =
+            (self.meta.is_file() || self.meta.is_dir()) && self.flags & libc::O_APPEND == 0;
+        (self.meta.dev(), self.meta.ino(), self.flags & KEPT_FLAGS)
+            == (other.meta.dev(), other.meta.ino(), other.flags & KEPT_FLAGS)
+            && (!has_offset && self.meta.rdev() == 0
+                || process::have_same_open_file(
+                    (own, self.file.as_raw_fd()),
+                    (own, other.file.as_raw_fd()),
+                )
+                .unwrap_or(true))
+    }
+
+    /// Returns a path by which the container reaches the file.
+    fn path(&self) -> Option<PathBuf> {
+        if self.meta.file_type().is_char_device() && libc::major(self.meta.rdev()) == 1 {
+            return MEMORY_DEVICES
+                .iter()
+                .find(|(minor, _)| *minor == libc::minor(self.meta.rdev()))
+                .map(|(_, path)| path.into());
+        }
+        let path = fs::read_link(format!("/proc/self/fd/{}", self.file.as_raw_fd())).ok()?;
+        let is_it = fs::metadata(&path)
+            .is_ok_and(|named| (named.dev(), named.ino()) == (self.meta.dev(), self.meta.ino()));
+        let may = |access| nix::unistd::access(&path, access).is_ok();
+        let is_permitted = may(nix::unistd::AccessFlags::R_OK)
+            && (self.flags & libc::O_ACCMODE == libc::O_RDONLY
+                || may(nix::unistd::AccessFlags::W_OK));
+        (is_it
+            && is_permitted
+            && (self.meta.is_file() || self.meta.is_dir())
+            && !is_of_container(&path))
+        .then_some(path)
+    }
+
+    /// `None`: the file cannot cross, and is closed in the job.
+    fn source(&self, terminal: Option<&Terminal>) -> Option<Source> {
+        let (kind, access) = (self.meta.file_type(), self.flags & libc::O_ACCMODE);
+        let is_output = access == libc::O_WRONLY
+            || access == libc::O_RDWR && self.numbers.iter().all(|number| [1, 2].contains(number));
+        if terminal.is_some_and(|terminal| terminal.is(&self.file)) {
+            return Some(Source::Terminal);
+        } else if let Some(path) = self.path().filter(|_| !(kind.is_file() && is_output)) {
+            let offset = if kind.is_file() {
+                (&self.file).stream_position().unwrap_or(0)
+            } else {
+                0
+            };
+            return Some(Source::Path {
+                path: path.into(),
+                flags: self.flags & KEPT_FLAGS,
+                offset,
+            });
+        }
+        let is_connection = || {
+            getsockopt(&self.file, sockopt::SockType) == Ok(SockType::Stream)
+                && getsockopt(&self.file, sockopt::AcceptConn) == Ok(false)
+        };
+        let has_bytes = kind.is_file()
+            || kind.is_fifo()
+            || kind.is_char_device()
+            || kind.is_block_device()
+            || is_connection();
+        (has_bytes && self.flags & libc::O_PATH == 0).then_some(Source::Stream(match () {
+            () if is_output && kind.is_file() => Channel::Log,
+            () if is_output => Channel::Output,
+            () if access == libc::O_RDONLY || kind.is_file() => Channel::Input,
+            () => Channel::Duplex,
+        }))
+    }
+}
+
+/// The tokens of an outer make stand for home's cores, and cannot cross. The job gets the host's cores instead.
+fn leave_jobserver(spec: &mut Spec) {
+    let is_jobserver = |word: &[u8]| JOBSERVER.iter().any(|start| word.starts_with(start));
+    for (_, flags) in spec
+        .environment
+        .iter_mut()
+        .filter(|(name, _)| name == "MAKEFLAGS" || name == "CARGO_MAKEFLAGS")
+    {
+        let words = Vec::from_iter(flags.as_bytes().split(|byte| *byte == b' '));
+        let (options, variables) = words.split_at(
+            words
+                .iter()
+                .position(|word| *word == b"--")
+                .unwrap_or(words.len()),
+        );
+        if options.iter().any(|word| is_jobserver(word)) {
+            let others = options
+                .iter()
+                .filter(|word| !is_jobserver(word) && !word.starts_with(b"-j"));
+            *flags =
+                OsString::from_vec(Vec::from_iter(others.chain(variables).copied()).join(&b' '));
+            spec.jobs.get_or_insert(None);
+        }
+    }
+}

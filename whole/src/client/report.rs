@@ -1,0 +1,266 @@
+//! What mosexec tells the user of a whole job: its start, long waits, and where its time has gone.
+
+use std::fs::File;
+use std::io::Write;
+use std::os::fd::AsFd;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use node::host_timeout;
+use node::progress::{self, Pace};
+
+use super::Options;
+use crate::shared::job::Task;
+use crate::shared::requests::{Outcome, Started};
+use crate::shared::untold::{self, say};
+use crate::shared::wire::Progress;
+
+/// A wait is worth a remark if it has taken more than this part of the job's time.
+const REMARKED_PART: u32 = 5;
+
+fn standard_error() -> std::io::Result<File> {
+    std::io::stderr()
+        .as_fd()
+        .try_clone_to_owned()
+        .map(File::from)
+}
+
+fn megabytes(bytes: u64) -> String {
+    format!("{:.1} MB", bytes as f64 / 1e6)
+}
+
+fn seconds(time: Duration) -> String {
+    format!("{:.2} s", time.as_secs_f64())
+}
+
+pub(super) fn open_statistics(path: &Path) -> anyhow::Result<File> {
+    let file = if path == "-" {
+        standard_error()
+    } else {
+        File::create(path)
+    };
+    file.with_context(|| format!("the statistics cannot be written to {}", path.display()))
+}
+
+pub(super) fn start(options: &Options, started: &Started) {
+    let Started { host, cores, .. } = started;
+    let earlier = untold::take().into_iter().chain(started.problems.clone());
+    say(&Vec::from_iter(
+        earlier.map(|line| format!("of an earlier job: {line}")),
+    ));
+    if !started.saved.is_empty() && options.task == Task::Command && !options.is_quiet {
+        say(&Vec::from_iter(
+            started.saved.iter().map(ToString::to_string),
+        ));
+        say(std::slice::from_ref(&started.how_to_fetch));
+    }
+    if options.verbose > 0 {
+        let container = if started.earlier_jobs == 0 {
+            "a new container"
+        } else {
+            "the container of earlier jobs"
+        };
+        say(&[format!(
+            "the whole job runs on {host}, with {cores} {}, in {container}",
+            if *cores == 1 { "core" } else { "cores" }
+        )]);
+    }
+    if started.exceeds_home && started.earlier_jobs == 0 && !options.is_quiet {
+        say(&[format!(
+            "the processor of {host} has features that this one lacks: what is compiled there for `native` may not run here"
+        )]);
+    }
+}
+
+/// Says that a job waits for its `host`, at most for the time `wait`.
+pub(super) fn silence(host: &str, wait: Duration) -> String {
+    let limit = match wait.as_secs() {
+        host_timeout::FOREVER => "until it is back (".to_owned(),
+        _ => format!(
+            "up to {} (--host-timeout sets that; ",
+            host_timeout::shown(wait)
+        ),
+    };
+    format!(
+        "{host} is silent: the job runs on there, and mosexec waits {limit}Ctrl-C ends the job)"
+    )
+}
+
+/// Shows long waits on the terminal.
+pub(super) struct Waits {
+    terminal: Option<File>,
+    host: String,
+    pace: Pace,
+    since: Option<Instant>,
+    is_draining: bool,
+}
+
+impl Waits {
+    pub(super) fn new(options: &Options, host: &str) -> Waits {
+        let terminal = options
+            .shows_progress
+            .then(standard_error)
+            .and_then(Result::ok);
+        Waits {
+            terminal,
+            host: host.to_owned(),
+            pace: Pace::default(),
+            since: None,
+            is_draining: false,
+        }
+    }
+
+    /// Whether the command has ended some time ago, and its changes are still under way.
+    pub(super) fn is_draining(&self) -> bool {
+        self.is_draining
+    }
+
+    pub(super) fn show(&mut self, progress: Progress, sent_bytes: u64, has_ended: bool) {
+        self.is_draining = has_ended && progress.unsent_bytes > 0;
+        let host = &self.host;
+        let line = match progress {
+            Progress {
+                unsent_bytes: 1.., ..
+            } => Some(format!(
+                "waiting for the job's files from {host}: {} are left",
+                megabytes(progress.unsent_bytes)
+            )),
+            Progress {
+                is_waiting: true, ..
+            } => Some(format!(
+                "the job waits for its files: {} have gone to {host}",
+                megabytes(sent_bytes)
+            )),
+            _ => None,
+        };
+        self.since = line
+            .as_ref()
+            .map(|_| self.since.unwrap_or_else(Instant::now));
+        let is_due = self
+            .pace
+            .advance(self.since.map_or(Duration::ZERO, |since| since.elapsed()));
+        if let Some((terminal, line)) = self
+            .terminal
+            .as_ref()
+            .zip(line)
+            .filter(|(terminal, _)| is_due && progress::takes_lines(terminal))
+        {
+            // The terminal may be gone.
+            let _ = progress::insert(terminal, &line);
+        }
+    }
+}
+
+/// Writes what the user has asked for. The job has taken `elapsed`, of which `starting` has passed before it was sent.
+pub(super) fn end(
+    options: &Options,
+    started: &Started,
+    outcome: &Outcome,
+    (starting, elapsed): (Duration, Duration),
+    stats: Option<File>,
+) {
+    if options.report || options.verbose > 1 {
+        let _ = std::io::stderr().write_all(report(started, outcome, starting, elapsed).as_bytes());
+    }
+    let micros = |time: Duration| time.as_micros() as u64;
+    let statistics = serde_json::json!({
+        "version": 1,
+        "command": Vec::from_iter(options.command.iter().map(|word| word.to_string_lossy())),
+        "elapsed_us": micros(elapsed),
+        "processes": [],
+        "whole": {
+            "host": started.host,
+            "cores": started.cores,
+            "earlier_jobs": started.earlier_jobs,
+            "starting_us": micros(starting),
+            "waited_us": micros(outcome.waited),
+            "waited_calls": outcome.misses,
+            "draining_us": micros(outcome.draining),
+            "cpu_away_us": micros(outcome.exit.cpu),
+            "cpu_home_us": micros(outcome.deputy_cpu),
+            "sent_bytes": outcome.sent_bytes,
+            "received_bytes": outcome.received_bytes,
+        },
+    });
+    if let Some(Err(error)) =
+        stats.map(|mut file| file.write_all(format!("{statistics:#}\n").as_bytes()))
+    {
+        say(&[format!("cannot write the statistics: {error}")]);
+    }
+}
+
+fn report(started: &Started, outcome: &Outcome, starting: Duration, elapsed: Duration) -> String {
+    let Started { host, cores, .. } = started;
+    let busy = outcome.exit.cpu.as_secs_f64() / elapsed.as_secs_f64();
+    let rows = [
+        (
+            "starting",
+            starting,
+            if started.earlier_jobs == 0 {
+                "a new container"
+            } else {
+                "the container was there"
+            }
+            .to_owned(),
+        ),
+        (
+            "waiting for files",
+            outcome.waited,
+            format!(
+                "{} calls; {} have gone to {host}",
+                outcome.misses,
+                megabytes(outcome.sent_bytes)
+            ),
+        ),
+        (
+            "changes after the end",
+            outcome.draining,
+            format!(
+                "in all {} have come home",
+                megabytes(outcome.received_bytes)
+            ),
+        ),
+        (
+            "CPU time there",
+            outcome.exit.cpu,
+            format!("{busy:.1} of {cores} cores"),
+        ),
+        (
+            "CPU time here",
+            outcome.deputy_cpu,
+            "without ssh".to_owned(),
+        ),
+    ];
+    let is_long = |time: Duration| time > elapsed / REMARKED_PART && time > Duration::from_secs(1);
+    let hints = [
+        (
+            is_long(starting),
+            "Jobs within the time of --linger need no new container.",
+        ),
+        (
+            is_long(outcome.waited),
+            "The host keeps these files in its cache, so the next run waits less.",
+        ),
+        (
+            is_long(outcome.draining),
+            "The link bounds what the job leaves: less debug information, or a cable, would help.",
+        ),
+        (
+            *cores > 1 && busy < 1.2 && is_long(outcome.exit.cpu),
+            "The job uses one core: -j gives make and ctest all of the host's.",
+        ),
+    ];
+    let rows = rows
+        .iter()
+        .map(|(what, time, more)| format!("  {what:<22}{:>10}  {more}\n", seconds(*time)));
+    let hints = hints
+        .iter()
+        .filter(|(applies, _)| *applies)
+        .map(|(_, hint)| format!("{hint}\n"));
+    format!(
+        "mosexec: the whole job has run on {host}, in {}\n{}",
+        seconds(elapsed),
+        String::from_iter(rows.chain(hints))
+    )
+}

@@ -1,0 +1,258 @@
+//! The deputy: the one process at home for all jobs of a container. It is mosexec's program under another name.
+
+mod answers;
+mod contact;
+mod fifos;
+mod guard;
+mod history;
+mod jobs;
+mod launch;
+mod libraries;
+mod linger;
+mod log_receiver;
+mod messages;
+pub(crate) mod mirror;
+mod network;
+mod running;
+mod servers;
+mod state;
+mod tools;
+mod watcher;
+
+use std::fs::File;
+use std::io::Write;
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixListener;
+use std::path::PathBuf;
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use confine::grants::Index;
+use nix::poll::PollFlags;
+use nix::sys::eventfd::{EfdFlags, EventFd};
+use node::api::job_setup::Right;
+use protocol::Traffic;
+use sys::limits;
+use sys::thread::lock;
+
+use crate::deputy::mirror::Mirror;
+use crate::shared::journal::Journal;
+use crate::shared::outbox::Outbox;
+use crate::shared::setup::{Setup, Way};
+use crate::shared::threads;
+use crate::shared::wire::{self, ToHost};
+use state::{Job, State};
+
+/// How long it waits for its first job.
+const FIRST_LINGER: Duration = Duration::from_secs(5);
+
+struct Deputy {
+    setup: Setup,
+    journal: File,
+    /// The directory for temporary files of confined jobs.
+    temporary: Option<PathBuf>,
+    began: Instant,
+    /// Their lock comes before the mirror's.
+    twins: network::Twins,
+    servers: servers::Servers,
+    /// Lock it before the state. Updates are queued under its lock, so they keep their order.
+    mirror: Mutex<Mirror>,
+    /// The programs and libraries that the host has been told to prefetch.
+    announced: Mutex<foldhash::HashSet<PathBuf>>,
+    host: Arc<Outbox<ToHost>>,
+    traffic: Arc<Traffic>,
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+/// Runs the deputy. Standard input is its listening socket, and standard output a file with its setup. It closes standard error when the container is ready.
+///
+/// # Errors
+/// Why there is no container, and what to do.
+pub fn serve() -> anyhow::Result<()> {
+    sys::process::close_from(3);
+    let setup = std::fs::read(crate::shared::by_proc(&std::io::stdout())).unwrap_or_default();
+    let mut setup: Setup = serde_json::from_slice(&setup).context("mosexec starts this program")?;
+    shed_inheritance();
+    let journal = Journal::new().context("make the journal")?;
+    let make_temporary = |_: &_| confine::broker::make_directory(&std::env::temp_dir());
+    let temporary = setup.confined.as_ref().map(make_temporary).transpose()?;
+    let mut guard = guard::start(&journal.file, temporary.as_slice()).context("start the guard")?;
+    let listener = UnixListener::from(std::io::stdin().as_fd().try_clone_to_owned()?);
+    sys::process::discard(0..2)?;
+    let launched = launch::launch(&setup)?;
+    let identity = blake3::hash(node::api::paths::machine().as_bytes()).into();
+    let grants = setup.confined.as_mut().map(|confined| {
+        let own = temporary.iter().map(|path| (path.into(), Right::All));
+        confined.grants.extend(own);
+        let entered = confine::domain::enter_as_deputy(&confined.grants, confined.net);
+        entered.map(|()| Index::of(&confined.grants))
+    });
+    let shared = journal.file.try_clone()?;
+    let (mirror, welcome) = answers::begin(&setup, identity, journal, grants.transpose()?)?;
+    let (sender, receiver) = launched.control;
+    let traffic = Arc::<Traffic>::default();
+    sender.count_in(Arc::clone(&traffic));
+    let deputy = Arc::new(Deputy {
+        setup,
+        journal: shared,
+        temporary,
+        began: Instant::now(),
+        twins: network::Twins::new()?,
+        servers: servers::Servers::default(),
+        mirror: Mutex::new(mirror),
+        announced: Mutex::default(),
+        host: Outbox::start(sender)?,
+        traffic,
+        state: Mutex::new(State {
+            linger: FIRST_LINGER,
+            ..State::default()
+        }),
+        changed: Condvar::new(),
+    });
+    deputy.host.send(&ToHost::Welcome(Box::new(welcome)));
+    deputy.with_mirror(|mirror| mirror.list_along("/".as_ref()));
+    deputy.start("from-host", |deputy| deputy.lose(deputy.listen(receiver)))?;
+    let mut runtime = launched.runtime;
+    let log = runtime.await_lane(wire::LOG_LANE)?;
+    log.0.count_in(Arc::clone(&deputy.traffic));
+    deputy.start("from-log", |deputy| log_receiver::apply_log(deputy, log))?;
+    if let Some(why) = &deputy.wait(|state| state.ready.is_some()).lost {
+        bail!("{}", runtime.last_words().as_ref().unwrap_or(why));
+    }
+    sys::process::discard(2..3)?;
+    deputy.start("watch", watcher::watch)?;
+    deputy.start("twins", network::serve)?;
+    deputy.start("tools", tools::serve)?;
+    if deputy.setup.way != Way::Embedded {
+        let lanes = runtime.lanes.clone();
+        deputy.start("contact", move |deputy| contact::follow(deputy, &lanes))?;
+    }
+    let stop = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?);
+    let stopped = Arc::clone(&stop);
+    deputy.start("accept", move |deputy| accept(deputy, &listener, &stopped))?;
+    deputy.linger();
+    stop.write(1)?;
+    deputy.end();
+    for line in &lock(&deputy.state).untold {
+        // The guard has been killed.
+        let _ = writeln!(guard, "{}", node::api::job::shown(line));
+    }
+    let is_lost = !lock(&deputy.state).has_ended;
+    runtime.reap(is_lost);
+    Ok(())
+}
+
+/// The first job's mosexec has started this process, but its mask, limits and directory are that job's alone.
+fn shed_inheritance() {
+    nix::sys::stat::umask(nix::sys::stat::Mode::empty());
+    sys::signal_sets::ignore(
+        sys::signal_sets::of(libc::SIGPIPE) | sys::signal_sets::of(libc::SIGXFSZ),
+    );
+    // None of this is needed in order to work.
+    let _ = nix::sys::prctl::set_name(c"homenode-whole");
+    let _ = std::env::set_current_dir("/");
+    for resource in [
+        limits::RLIMIT_NOFILE,
+        limits::RLIMIT_FSIZE,
+        limits::RLIMIT_CPU,
+        limits::RLIMIT_AS,
+        limits::RLIMIT_DATA,
+        limits::RLIMIT_NPROC,
+    ] {
+        let _ = limits::raise(0, resource, limits::UNLIMITED);
+    }
+}
+
+/// Serves the user's connections until `stop` is readable.
+fn accept(deputy: &Arc<Deputy>, listener: &UnixListener, stop: &EventFd) {
+    while threads::poll(
+        [listener.as_fd(), stop.as_fd()].map(|fd| Some((fd, PollFlags::POLLIN))),
+        None,
+    )[1]
+    .is_empty()
+    {
+        let Ok((socket, _)) = listener.accept() else {
+            // Descriptors are short.
+            std::thread::sleep(Duration::from_millis(20));
+            continue;
+        };
+        if crate::shared::requests::check_peer(&socket).is_ok() {
+            deputy.change(|state| state.clients += 1);
+            let serve = move |deputy: &Arc<Deputy>| {
+                let _ = jobs::serve(deputy, socket);
+                deputy.change(|state| state.clients -= 1);
+            };
+            let _ = deputy
+                .start("client", serve)
+                .inspect_err(|_| deputy.change(|state| state.clients -= 1));
+        }
+    }
+}
+
+impl Deputy {
+    fn start(
+        self: &Arc<Self>,
+        name: &'static str,
+        work: impl FnOnce(&Arc<Deputy>) + Send + 'static,
+    ) -> std::io::Result<()> {
+        let deputy = Arc::clone(self);
+        threads::spawn(name, move || work(&deputy))
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let result = change(&mut lock(&self.state));
+        self.changed.notify_all();
+        result
+    }
+
+    /// Waits until the state `is_ready`, or the host is lost.
+    fn wait(&self, is_ready: impl Fn(&State) -> bool) -> std::sync::MutexGuard<'_, State> {
+        threads::wait(&self.changed, &self.state, |state| {
+            state.lost.is_some() || is_ready(state)
+        })
+    }
+
+    /// The same, at most for the time `limit`.
+    fn wait_within(
+        &self,
+        limit: Duration,
+        is_ready: impl Fn(&State) -> bool,
+    ) -> std::sync::MutexGuard<'_, State> {
+        threads::wait_within(&self.changed, &self.state, limit, |state| {
+            state.lost.is_some() || is_ready(state)
+        })
+    }
+
+    /// Calls `act`, and sends the updates that it has caused.
+    fn with_mirror<T>(&self, act: impl FnOnce(&mut Mirror) -> T) -> T {
+        self.with_mirror_then(act, |result| result)
+    }
+
+    /// The same, and calls `then` before any later update is sent.
+    fn with_mirror_then<T, U>(
+        &self,
+        act: impl FnOnce(&mut Mirror) -> T,
+        then: impl FnOnce(T) -> U,
+    ) -> U {
+        let mut mirror = lock(&self.mirror);
+        let result = act(&mut mirror);
+        mirror
+            .finish()
+            .into_iter()
+            .for_each(|update| self.host.send(&ToHost::Update(update)));
+        then(result)
+    }
+
+    /// Gives the host up.
+    fn lose(&self, why: String) {
+        self.twins.clear();
+        lock(&self.mirror).abandon();
+        let streams = self.change(|state| {
+            state.lost.get_or_insert(why);
+            Vec::from_iter(state.streams.values().cloned())
+        });
+        streams.iter().for_each(|stream| stream.abandon());
+    }
+}

@@ -1,0 +1,111 @@
+//! Answers the host's requests for listings and content, from the [mirror](crate::deputy::mirror).
+
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::MetadataExt;
+
+use anyhow::Context;
+use confine::grants::Index;
+use replica::{NodeId, Request, Update};
+use rustix::io::Errno;
+use sys::thread::lock;
+
+use super::{Deputy, Setup, libraries};
+use crate::deputy::mirror::Mirror;
+use crate::shared::journal::Journal;
+use crate::shared::wire::{Chunk, ToHost, Welcome};
+
+/// Most bytes that wait for the link before another request is answered, and before a listing is sent that nobody has asked for.
+pub(super) const QUEUED_BYTES_MAX: usize = 4 << 20;
+const PREFETCHED_BYTES_MAX: usize = 256 << 10;
+/// Most process ids that the host is told.
+const PIDS_MAX: usize = 64 << 10;
+
+pub(super) fn begin(
+    setup: &Setup,
+    identity: [u8; 32],
+    journal: Journal,
+    grants: Option<Index>,
+) -> anyhow::Result<(Mirror, Welcome)> {
+    let (mirror, root) = Mirror::new("/".as_ref(), &setup.host, journal, grants)
+        .context("read the root directory")?;
+    // Repositories are mostly there, and git compares inode numbers.
+    let of_user = std::env::var_os("HOME").and_then(|home| std::fs::metadata(home).ok());
+    let mut pids = Vec::from_iter(sys::proc_text::processes().take(PIDS_MAX));
+    pids.sort_unstable();
+    let welcome = Welcome {
+        device: of_user.map_or(root.attr.device, |home| home.dev()),
+        root,
+        hostname: nix::unistd::gethostname()
+            .context("read the host name")?
+            .into_vec()
+            .into(),
+        identity,
+        pids,
+    };
+    Ok((mirror, welcome))
+}
+
+/// Whether a process could need home's files. Call it under the mirror's lock, under which jobs start.
+pub(super) fn is_in_use(deputy: &Deputy) -> bool {
+    lock(&deputy.state).has_processes()
+}
+
+/// An error says why the host is given up.
+pub(super) fn answer(deputy: &Deputy, request: Request) -> Result<(), String> {
+    deputy.host.drain_to(QUEUED_BYTES_MAX);
+    let excess = deputy.with_mirror(|mirror| {
+        // The container's init looks its mount points up.
+        match is_in_use(deputy) || request.dir() == NodeId::ROOT {
+            true => mirror.answer(&request),
+            false => deputy.host.send(&ToHost::Update(Update::Unlisted(
+                request.dir(),
+                libc::EACCES,
+            ))),
+        }
+        mirror.excess()
+    });
+    deputy.host.send(&ToHost::Answered(request));
+    excess.map_or(Ok(()), Err)
+}
+
+pub(super) fn send_chunk(deputy: &Deputy, node: NodeId, index: u64, is_awaited: bool) {
+    deputy.host.drain_to(QUEUED_BYTES_MAX);
+    let send = |chunk: rustix::io::Result<Chunk>| {
+        let is_program = index == 0
+            && chunk
+                .as_ref()
+                .is_ok_and(|chunk| libraries::is_program(&chunk.data));
+        let chunk = chunk.map_err(|errno| errno.raw_os_error());
+        deputy.host.send(&ToHost::Chunk { node, index, chunk });
+        is_program
+    };
+    let read = |mirror: &mut Mirror| {
+        is_in_use(deputy).then_some(()).ok_or(Errno::ACCESS)?;
+        if is_awaited && index == 0 {
+            mirror.plan_prefetch(node);
+        }
+        mirror.fetch(node, index, is_awaited)
+    };
+    if deputy.with_mirror_then(read, send) && is_awaited {
+        announce_libraries(deputy, node);
+    }
+}
+
+/// Tells the host what the start of a program reads.
+fn announce_libraries(deputy: &Deputy, program: NodeId) {
+    let path = lock(&deputy.mirror).path(program);
+    let files = libraries::closure(path, &mut lock(&deputy.announced));
+    for (path, ranges) in files {
+        let tell = |id: Option<NodeId>| id.map(|id| deputy.host.send(&ToHost::Likely(id, ranges)));
+        deputy.with_mirror_then(|mirror| mirror.list_along(&path), tell);
+    }
+}
+
+/// Sends a listing that the host is likely to need. Returns `false` if there is none.
+pub(super) fn prefetch(deputy: &Deputy) -> bool {
+    let has_sent = deputy.with_mirror(|mirror| is_in_use(deputy) && mirror.prefetch());
+    if has_sent {
+        deputy.host.drain_to(PREFETCHED_BYTES_MAX);
+    }
+    has_sent
+}

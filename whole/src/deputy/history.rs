@@ -1,0 +1,46 @@
+//! The directories that a command has used the last time. A new container gets their listings without asking.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+
+use node::history::Histories;
+
+use crate::shared::job::Spec;
+
+/// Most bytes for one command.
+const BYTES_MAX: usize = 4 << 20;
+
+/// The record of one program in one directory.
+pub(super) struct History {
+    all: Histories,
+    key: [u8; 32],
+}
+
+impl History {
+    /// `None`: the user has no cache.
+    pub(super) fn of(spec: &Spec) -> Option<History> {
+        let name = [spec.directory.as_bytes(), spec.command.first()?.as_bytes()].join(&0);
+        Some(History {
+            all: Histories::open(&node::cache::of_user()?)?,
+            key: blake3::derive_key("homenode: directories of a whole job", &name),
+        })
+    }
+
+    pub(super) fn read(&self) -> Vec<PathBuf> {
+        let bytes = self.all.load(&self.key).unwrap_or_default();
+        bytes
+            .split(|byte| *byte == 0)
+            .filter(|path| path.starts_with(b"/"))
+            .map(|path| OsStr::from_bytes(path).into())
+            .collect()
+    }
+
+    pub(super) fn write(&self, directories: &[PathBuf]) {
+        let paths = directories.iter().map(|path| path.as_os_str().as_bytes());
+        let mut bytes = Vec::from_iter(paths).join(&0);
+        // A part is as good as a shorter list.
+        bytes.truncate(BYTES_MAX);
+        self.all.replace(&self.key, &bytes);
+    }
+}

@@ -1,0 +1,258 @@
+//! One connection to the deputy: a question of mosctl, or the start of a job.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use replica::Seq;
+use sys::thread::lock;
+
+use super::history::History;
+use super::running::{Running, Usage};
+use super::{Deputy, Job};
+use crate::deputy::mirror::Mirror;
+use crate::shared::job::{Spec, Task};
+use crate::shared::requests::{Description, Reply, Request, Started};
+use crate::shared::stream::{End, Side, Stream};
+use crate::shared::view::{self, View};
+use crate::shared::wire::{Flow, JobId, StreamId, ToHost};
+use crate::shared::{clock, local};
+
+/// How long a client may take to make its request.
+const REQUEST_WITHIN: Duration = Duration::from_secs(60);
+/// How long after a job its host is taken to be there, and how long it may take to answer afterwards.
+const TRUSTED_FOR: Duration = Duration::from_secs(2);
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+
+pub(super) struct HomeSide {
+    pub(super) deputy: Arc<Deputy>,
+    /// Whether its bytes come from a process at home, which may have changed files.
+    pub(super) is_local: bool,
+}
+
+impl Side for HomeSide {
+    fn send(&self, id: StreamId, flow: Flow) {
+        self.deputy.host.send(&ToHost::Stream(id, flow));
+    }
+
+    fn note_unpassed(&self) {
+        lock(&self.deputy.state).has_unpassed = true;
+    }
+
+    fn mark(&self) -> Seq {
+        if self.is_local {
+            self.deputy.with_mirror(Mirror::catch_up_fully);
+        }
+        0
+    }
+
+    fn await_mark(&self, mark: Seq) -> bool {
+        self.deputy.wait(|state| state.applied >= mark).applied >= mark
+    }
+}
+
+/// Serves a connection. An error means that the client has gone, or that it is to try another container.
+pub(super) fn serve(deputy: &Arc<Deputy>, socket: UnixStream) -> io::Result<()> {
+    socket.set_read_timeout(Some(REQUEST_WITHIN))?;
+    loop {
+        match local::receive(&socket)? {
+            (Request::View, _) => {
+                check_host(deputy)?;
+                let state = lock(&deputy.state);
+                let shared_memory = state.shared_memory.filter(|_| state.has_processes());
+                drop(state);
+                local::send(&socket, &View::own(shared_memory), &[])?
+            }
+            (Request::Describe, _) => return local::send(&socket, &describe(deputy), &[]),
+            (Request::End, _) => {
+                deputy.change(|state| state.is_ending = true);
+                drop(deputy.wait(|_| false));
+                return Ok(());
+            }
+            (Request::Run { spec, linger }, files) => {
+                return run(deputy, &socket, spec, linger, files);
+            }
+        }
+    }
+}
+
+/// Gives an idle container up if its host does not answer, as after a reboot. The job then gets a new one, instead of ending with it.
+fn check_host(deputy: &Deputy) -> io::Result<()> {
+    let state = lock(&deputy.state);
+    let (is_doubtful, answers) = (
+        state
+            .idle_since
+            .is_some_and(|since| since.elapsed() > TRUSTED_FOR),
+        state.listings,
+    );
+    drop(state);
+    if is_doubtful {
+        deputy.host.send(&ToHost::List);
+        let state = deputy.wait_within(ANSWER_WITHIN, |state| state.listings > answers);
+        let is_silent = state.listings == answers && state.is_idle();
+        drop(state);
+        if is_silent {
+            deputy.lose("it does not answer".to_owned());
+        }
+    }
+    lock(&deputy.state)
+        .takes_jobs()
+        .then_some(())
+        .ok_or(io::ErrorKind::NotConnected.into())
+}
+
+fn describe(deputy: &Deputy) -> Description {
+    let state = lock(&deputy.state);
+    Description {
+        host: deputy.setup.host.clone(),
+        deputy: std::process::id(),
+        jobs: state.jobs.len() as u32,
+        age_s: deputy.began.elapsed().as_secs(),
+        ends_in_s: state.is_idle().then(|| {
+            state
+                .linger
+                .saturating_sub(
+                    state
+                        .idle_since
+                        .map_or(Duration::ZERO, |since| since.elapsed()),
+                )
+                .as_secs()
+        }),
+    }
+}
+
+fn run(
+    deputy: &Arc<Deputy>,
+    client: &UnixStream,
+    mut spec: Box<Spec>,
+    linger: Duration,
+    files: Vec<OwnedFd>,
+) -> io::Result<()> {
+    let before = Usage::of(deputy);
+    let history = deputy
+        .setup
+        .confined
+        .is_none()
+        .then(|| History::of(&spec))
+        .flatten();
+    spec.host.clone_from(&deputy.setup.host);
+    if let Some(directory) = &deputy.temporary {
+        spec.environment.retain(|(name, _)| name != "TMPDIR");
+        spec.environment.push(("TMPDIR".into(), directory.into()));
+    }
+    let directory = PathBuf::from(&spec.directory);
+    let Some((id, streams)) = start(deputy, client, spec, linger, files)? else {
+        return Ok(());
+    };
+    let remembered = history.as_ref().map(History::read).unwrap_or_default();
+    for some in remembered.chunks(16) {
+        deputy.with_mirror(|mirror| {
+            some.iter()
+                .for_each(|directory| _ = mirror.list_along(directory))
+        });
+    }
+    let told = Running::new(deputy, client, id, streams, before).conclude(&directory);
+    let used = lock(&deputy.mirror).used_directories();
+    if let Some(history) = history.filter(|_| used != remembered) {
+        history.write(&used);
+    }
+    told
+}
+
+/// Sends the job to the host, behind all that has changed at home. `None`: the container is ending.
+fn start(
+    deputy: &Arc<Deputy>,
+    client: &UnixStream,
+    spec: Box<Spec>,
+    linger: Duration,
+    mut files: Vec<OwnedFd>,
+) -> io::Result<Option<(JobId, Vec<Arc<Stream>>)>> {
+    let of_path = spec
+        .variable("PATH")
+        .into_iter()
+        .flat_map(std::env::split_paths);
+    let likely = of_path
+        .chain(spec.variable("HOME").map(PathBuf::from))
+        .chain(spec.temporary_directories())
+        .chain([view::SHARED_MEMORY.into(), PathBuf::from(&spec.directory)]);
+    let likely = Vec::from_iter(likely.filter(|directory| directory.is_absolute()));
+    super::network::announce_addresses(deputy);
+    let channels = Vec::from_iter(spec.streams());
+    let is_about_saved = spec.task != Task::Command;
+    let shared_memory = (files.len() > channels.len())
+        .then(|| files.pop())
+        .flatten()
+        .map(File::from);
+    let device = shared_memory
+        .as_ref()
+        .and_then(view::device_of)
+        .filter(|_| deputy.setup.confined.is_none());
+    let (directory, umask) = (PathBuf::from(&spec.directory), spec.umask);
+    let validate = |mirror: &mut Mirror| {
+        mirror.add_project(&directory, umask);
+        shared_memory
+            .into_iter()
+            .for_each(|directory| mirror.set_shared_memory(directory.into()));
+        mirror.validate(is_about_saved || lock(&deputy.state).jobs.is_empty());
+        likely
+            .iter()
+            .for_each(|directory| _ = mirror.list_along(directory));
+        mirror.announce_mounts();
+    };
+    // Under the mirror's lock, so that the host gets jobs in the order of their ids.
+    deputy.with_mirror_then(validate, |()| {
+        let mut state = lock(&deputy.state);
+        let Some(ready) = state.ready.clone().filter(|_| state.takes_jobs()) else {
+            return Ok(None);
+        };
+        let id = state.last_job + 1;
+        local::send(
+            client,
+            &Reply::Started(Started {
+                earlier_jobs: state.last_job,
+                problems: state.untold.clone(),
+                saved: state.saved.clone(),
+                ..ready
+            }),
+            &[deputy.journal.as_fd()],
+        )?;
+        // Their input waits for the same lock, and so follows the job.
+        let relay = |((index, channel), file): ((u16, _), OwnedFd)| {
+            let side = Arc::new(HomeSide {
+                deputy: Arc::clone(deputy),
+                is_local: true,
+            });
+            Stream::start(
+                StreamId::Inherited(id, index),
+                file.into(),
+                (channel, End::Original),
+                side,
+            )
+        };
+        let streams = (0..)
+            .zip(channels)
+            .zip(files)
+            .map(relay)
+            .collect::<io::Result<Vec<_>>>()?;
+        state.streams.retain(|_, stream| !stream.has_ended());
+        state.streams.extend(
+            (0..)
+                .map(|index| StreamId::Inherited(id, index))
+                .zip(streams.iter().cloned()),
+        );
+        state.jobs.insert(id, Job::default());
+        state.untold.clear();
+        (state.last_job, state.linger, state.shared_memory) = (id, linger, device);
+        deputy.host.send(&ToHost::Start {
+            job: id,
+            spec,
+            now: clock::now(),
+        });
+        deputy.changed.notify_all();
+        Ok(Some((id, streams)))
+    })
+}

@@ -1,0 +1,54 @@
+//! The thread that receives the host's log, has the mirror apply it, and acknowledges it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use protocol::{LaneError, Receiver, Sender};
+use sys::thread::lock;
+
+use super::Deputy;
+use super::answers::QUEUED_BYTES_MAX;
+use crate::shared::wire::{self, Batch, ToHost};
+
+/// How long the control lane is read after the log's lane has closed. The ends of jobs and their last output may still be on it.
+const LAST_MESSAGES_WITHIN: Duration = Duration::from_secs(60);
+
+/// Applies the log until its lane ends.
+pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, Receiver)) {
+    loop {
+        let batches = match wire::receive::<Batch>(&mut receiver) {
+            Ok(batches) => batches,
+            Err(error) => {
+                if !matches!(error, LaneError::Refused(_)) {
+                    drop(deputy.wait_within(LAST_MESSAGES_WITHIN, |_| false));
+                }
+                return deputy.lose(error.to_string());
+            }
+        };
+        for Batch { changes, reached } in batches {
+            deputy.host.drain_to(4 * QUEUED_BYTES_MAX);
+            let (reached, problems, excess, broken) = deputy.with_mirror(|mirror| {
+                (
+                    mirror.apply(changes, reached),
+                    mirror.take_problems(),
+                    mirror.excess(),
+                    mirror.broken_promise(),
+                )
+            });
+            if let Some(why) = broken {
+                lock(&deputy.state).add_problems(&problems);
+                return deputy.lose(why);
+            }
+            deputy.twins.advance(deputy, reached);
+            deputy.change(|state| {
+                state.applied = state.applied.max(reached);
+                state.add_problems(&problems);
+            });
+            // Only now, because the container may end at once.
+            deputy.host.send(&ToHost::Acknowledged(reached));
+            if let Some(why) = excess {
+                return deputy.lose(why);
+            }
+        }
+    }
+}

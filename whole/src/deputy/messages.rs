@@ -1,0 +1,203 @@
+//! The host's messages on the control lane. The host may be hostile, so each one is bounded and checked.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use confine::hints::Denial;
+use protocol::Receiver;
+use sys::thread::lock;
+
+use super::{Deputy, answers, fifos, network};
+use crate::deputy::mirror::Mirror;
+use crate::shared::requests::Started;
+use crate::shared::sockets::Endpoint;
+use crate::shared::wire::{self, Flow, Question, StreamId, Ticket, ToHome, ToHost};
+use crate::shared::{clock, stream};
+
+/// Most bytes that wait for the link before the host is listened to again.
+const QUEUED_BYTES_MAX: usize = 64 << 20;
+/// Most bytes that all streams together have not passed on, and the bytes of theirs after which that is checked.
+const UNWRITTEN_BYTES_MAX: usize = 1 << 30;
+const CHECK_EVERY_BYTES: usize = 16 << 20;
+
+impl Deputy {
+    /// Serves the control lane. Returns why it has ended.
+    pub(super) fn listen(self: &Arc<Self>, mut receiver: Receiver) -> String {
+        loop {
+            while !receiver.is_ready() && answers::prefetch(self) {}
+            self.host.drain_to(QUEUED_BYTES_MAX);
+            let heard = wire::receive(&mut receiver).map_err(|error| error.to_string());
+            lock(&self.state).heard = Some(Instant::now());
+            if let Err(why) = heard.and_then(|messages| {
+                messages
+                    .into_iter()
+                    .try_for_each(|message| self.hear(message))
+            }) {
+                return why;
+            }
+        }
+    }
+
+    fn hear(self: &Arc<Self>, message: ToHome) -> Result<(), String> {
+        match message {
+            ToHome::Ready {
+                now,
+                cores,
+                pid,
+                processor,
+            } => {
+                let ahead = now.nanos_after(clock::now());
+                if ahead > clock::DIFFERENCE_MAX.as_nanos() as i128 {
+                    return Err(clock::complaint(ahead as f64 / 1e9));
+                }
+                let features = node::resources::baseline::features::<String>;
+                let exceeds_home =
+                    features(&processor).0 & !features(&sys::processor::features()).0 != 0;
+                self.change(|state| {
+                    state.runtime = pid;
+                    state.ready = Some(Started {
+                        host: self.setup.host.clone(),
+                        how_to_fetch: self.setup.how_to_fetch(),
+                        cores,
+                        exceeds_home,
+                        ..Started::default()
+                    })
+                });
+            }
+            ToHome::Request(request) => answers::answer(self, request)?,
+            ToHome::Fetch {
+                node,
+                index,
+                is_awaited,
+            } => answers::send_chunk(self, node, index, is_awaited),
+            ToHome::Used(used) => lock(&self.mirror).note_used(&used),
+            ToHome::Open(open) => self.with_mirror(|mirror| mirror.hold(&open)),
+            ToHome::Stream(id, flow) => self.pass_on(id, flow)?,
+            ToHome::Ask(ticket, question) => self.answer(ticket, question),
+            ToHome::Network(notice) => self.twins.hear(self, notice),
+            ToHome::Ended(id, ending) => self.change(|state| {
+                _ = state
+                    .jobs
+                    .get_mut(&id)
+                    .map(|job| job.ending.get_or_insert(ending))
+            }),
+            ToHome::Idle { jobs, after } => self.change(|state| state.idle = (jobs, after)),
+            ToHome::Closing => self.change(|state| state.is_closing = true),
+            ToHome::Drained => lock(&self.state).has_ended = true,
+            ToHome::Progress(progress) => lock(&self.state).progress = progress,
+            ToHome::Processes(processes) => self.change(|state| {
+                (state.processes, state.listings) = (processes, state.listings + 1)
+            }),
+            ToHome::Unsent(mut named, count) => {
+                named.truncate(crate::shared::untold::NAMED_MAX);
+                lock(&self.state).unsent = (named, count);
+            }
+            ToHome::Saved {
+                mut summaries,
+                failure,
+            } => self.change(|state| {
+                let host = &self.setup.host;
+                let line = |why| {
+                    format!(
+                        "{host} cannot save the changes that are missing here: {why:.200}; \
+                         it tries again while the container lasts, so make room there"
+                    )
+                };
+                state.add_problems(failure.map(line).as_slice());
+                summaries.truncate(crate::shared::untold::NAMED_MAX);
+                (state.saved, state.savings) = (summaries, state.savings + 1);
+            }),
+            ToHome::Problems(lines) => {
+                let lines = Vec::from_iter(lines.iter().map(|line| format!("{line:.1000}")));
+                self.change(|state| state.add_problems(&lines));
+            }
+            ToHome::Denied(id) => {
+                let mut mirror = lock(&self.mirror);
+                let path = mirror.path(id);
+                mirror.note_denial(Denial::Write(path));
+            }
+            ToHome::LeaveFifo(node) => self.change(|state| state.fifos.leave(node)),
+            ToHome::Unpassed => lock(&self.state).has_unpassed = true,
+            ToHome::Pong => {}
+            ToHome::Ping => self.host.send(&ToHost::Pong),
+        }
+        Ok(())
+    }
+
+    fn pass_on(&self, id: StreamId, flow: Flow) -> Result<(), String> {
+        let mut state = lock(&self.state);
+        if let Flow::Data { bytes, .. } = &flow {
+            state.unchecked_bytes += bytes.len() + stream::STEP_BYTES;
+        }
+        if state.unchecked_bytes > CHECK_EVERY_BYTES {
+            state.unchecked_bytes = 0;
+            let streams = state.streams.values();
+            if streams.map(|stream| stream.queued_bytes()).sum::<usize>() > UNWRITTEN_BYTES_MAX {
+                return Err("it has sent 1 GiB that nobody here reads".to_owned());
+            }
+        }
+        let stream = state.streams.get(&id.carrier()).cloned();
+        drop(state);
+        match stream.is_some_and(|stream| !stream.receive(id, flow)) {
+            true => Err("it has sent more output than it may".to_owned()),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether the container's sockets may reach this address, or have a twin there.
+    pub(super) fn may_use(&self, address: &Endpoint) -> bool {
+        self.setup
+            .confined
+            .as_ref()
+            .is_none_or(|confined| match address {
+                Endpoint::Internet(_) => confined.net,
+                Endpoint::Abstract(_) => false,
+                // The mirror decides.
+                Endpoint::File(_) => true,
+            })
+    }
+
+    fn answer(self: &Arc<Self>, ticket: Ticket, question: Question) {
+        self.host.drain_to(answers::QUEUED_BYTES_MAX);
+        let answer = match question {
+            Question::Lock(node, lock) => self
+                .with_mirror(|mirror| mirror.lock(node, lock))
+                .map(|()| None)
+                .map_err(Into::into),
+            Question::TestLock(node, wanted) => self
+                .with_mirror(|mirror| mirror.test_lock(node, wanted))
+                .map_err(Into::into),
+            Question::LockOutput(id, level) => {
+                let stream = lock(&self.state).streams.get(&id).cloned();
+                let stream = stream.ok_or(rustix::io::Errno::BADF.into());
+                let locked = stream.and_then(|stream| stream.lock(level));
+                // The last holder's changes come before the answer.
+                locked
+                    .map(|()| self.with_mirror(Mirror::catch_up_fully))
+                    .map(|()| None)
+            }
+            Question::Lives(pid) => {
+                let lives = sys::signal_sets::kill(pid.max(1), 0);
+                // The caller is about to look at what a dead process has left.
+                self.with_mirror(Mirror::catch_up);
+                lives.map(|()| None)
+            }
+            // The socket serves the container alone.
+            Question::Bind(_, binding) if !self.may_use(&binding.at) => Ok(None),
+            Question::Listen(twin) if self.setup.confined.is_some() && !self.twins.has(twin) => {
+                Ok(None)
+            }
+            Question::Connect { to, .. } if !self.may_use(&to) => Err(network::deny(self, &to)),
+            Question::Bind(twin, binding) => self.twins.bind(twin, &binding).map(|()| None),
+            Question::Listen(twin) => self.twins.listen(twin).map(|()| None),
+            Question::OpenFifo { node, reads, after } => {
+                return fifos::open(self, ticket, (node, reads), after);
+            }
+            Question::Connect { kind, to, twin } => {
+                return network::connect(self, ticket, kind, to, twin);
+            }
+        };
+        self.host
+            .send(&ToHost::Answer(ticket, answer.map_err(network::errno)));
+    }
+}

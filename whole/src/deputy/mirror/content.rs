@@ -1,0 +1,225 @@
+//! Reading files for a replica.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::FileExt;
+use std::time::{Duration, Instant};
+
+use foldhash::{HashMap, HashSet};
+use nix::time::ClockId;
+use replica::{CHUNK_BYTES, Kind, NodeId, Time};
+use rustix::fs::{Mode, OFlags};
+use rustix::io::{Errno, Result};
+
+use super::Mirror;
+use crate::shared::wire::Chunk;
+
+/// Most files that are held open without the replica's request.
+const OPEN_MAX: usize = 256;
+/// Most files that are held open at its request.
+const KEPT_MAX: usize = 16 << 10;
+/// For so long a file that home has just made or written is held.
+const FRESH_FOR: Duration = Duration::from_secs(3);
+
+/// Open files. A job goes on reading them when their names are gone.
+#[derive(Default)]
+pub(super) struct Readers {
+    /// Those of which the replica has a part, or that a process has open.
+    recent: HashMap<NodeId, File>,
+    /// Those whose names a job has removed.
+    kept: HashMap<NodeId, File>,
+    /// Those that home has just made or written, with `O_PATH`. It is likely to replace them again, and a job may open
+    /// one before it hears of that.
+    fresh: VecDeque<(NodeId, Instant, OwnedFd)>,
+    /// The private files that a call has waited for.
+    demanded: HashSet<NodeId>,
+}
+
+impl Readers {
+    pub(super) fn is_kept(&self, id: NodeId) -> bool {
+        self.kept.contains_key(&id)
+    }
+
+    pub(super) fn close(&mut self, id: NodeId) {
+        self.recent.remove(&id);
+        self.kept.remove(&id);
+    }
+
+    /// Lets go of the files that are fresh no more.
+    pub(super) fn expire(&mut self) {
+        self.fresh
+            .retain(|(_, since, _)| since.elapsed() < FRESH_FOR);
+    }
+}
+
+pub(super) fn errno(error: std::io::Error) -> Errno {
+    Errno::from_io_error(&error).unwrap_or(Errno::IO)
+}
+
+/// Waits until a further change would give the file another ctime. Otherwise two contents could have one version.
+fn await_next_tick(ctime: Time) {
+    // Whole seconds are all that some file systems store, and FAT only even ones.
+    let tick = if ctime.nanos == 0 { 2_000_000_000 } else { 1 };
+    while (-10_000_000..tick)
+        .contains(&crate::shared::clock::read(ClockId::CLOCK_REALTIME_COARSE).nanos_after(ctime))
+    {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+/// Returns chunk `index` of a file of this `size`, as far as the file still has it.
+pub(super) fn read_chunk(file: &File, index: u64, size: u64) -> Result<Vec<u8>> {
+    let offset = index.saturating_mul(CHUNK_BYTES);
+    let mut data = vec![0; size.saturating_sub(offset).min(CHUNK_BYTES) as usize];
+    let mut bytes = 0;
+    while bytes < data.len() {
+        match file
+            .read_at(&mut data[bytes..], offset + bytes as u64)
+            .map_err(errno)?
+        {
+            0 => break,
+            more => bytes += more,
+        }
+    }
+    data.truncate(bytes);
+    Ok(data)
+}
+
+impl Mirror {
+    /// Opens a regular file by one of its names, and tells the replica if it has changed.
+    pub(super) fn open_file(&mut self, id: NodeId, access: OFlags) -> Result<File> {
+        let identity = self.restat(id)?.identity;
+        if identity.kind != Kind::File {
+            return Err(Errno::INVAL);
+        }
+        let place = self.place(id)?;
+        let flags = access | OFlags::NOFOLLOW | OFlags::NOCTTY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let dir = self.open_directory(place.dir)?;
+        let file = match rustix::fs::openat(&dir, place.name.as_bytes(), flags, Mode::empty()) {
+            // Another process has a lease, which it gives up now.
+            Err(Errno::AGAIN) => rustix::fs::openat(
+                &dir,
+                place.name.as_bytes(),
+                flags - OFlags::NONBLOCK,
+                Mode::empty(),
+            )?,
+            opened => opened?,
+        };
+        let found = self.mounts.status_of(&file)?.identity;
+        // An overlay may have copied it up.
+        match found == identity || found == self.restat(id)?.identity {
+            true => Ok(file.into()),
+            false => self.observe(&place).and(Err(Errno::STALE)),
+        }
+    }
+
+    /// Holds a file that home has just made or written. On NFS that would leave a name behind when it is removed.
+    pub(super) fn note_fresh(&mut self, id: NodeId) {
+        let is_file = self
+            .known(id)
+            .is_ok_and(|known| known.identity.kind == Kind::File);
+        let is_held = self
+            .readers
+            .fresh
+            .back()
+            .is_some_and(|(last, ..)| *last == id);
+        if is_file
+            && !is_held
+            && self.mount_of(id).is_ok_and(|mount| mount.is_local)
+            && let Ok(file) = self.locate(id)
+        {
+            let fresh = &mut self.readers.fresh;
+            fresh.drain(..fresh.len().saturating_sub(OPEN_MAX - 1));
+            fresh.push_back((id, Instant::now(), file));
+        }
+    }
+
+    /// Opens a regular file for reading, also a fresh one that has lost its names.
+    fn open_to_read(&mut self, id: NodeId) -> Result<File> {
+        self.open_file(id, OFlags::RDONLY).or_else(|failure| {
+            let held = self.readers.fresh.iter().find(|(other, ..)| *other == id);
+            let (.., file) = held
+                .filter(|_| matches!(failure, Errno::STALE | Errno::NOENT))
+                .ok_or(failure)?;
+            File::open(crate::shared::by_proc(file)).map_err(errno)
+        })
+    }
+
+    /// Returns chunk `index` of a file. The replica has to get the updates first: they name its version. A private file
+    /// is refused until a call has waited for a part of it.
+    pub(crate) fn fetch(&mut self, id: NodeId, index: u64, is_awaited: bool) -> Result<Chunk> {
+        let is_private = self.is_private(id);
+        if is_private && is_awaited {
+            self.readers.demanded.insert(id);
+        } else if is_private && !self.readers.demanded.contains(&id) {
+            return Err(Errno::PERM);
+        }
+        let (file, is_kept, was_open) = match (
+            self.readers.kept.remove(&id),
+            self.readers.recent.remove(&id),
+        ) {
+            (Some(file), _) => (file, true, true),
+            (None, Some(file)) => (file, false, true),
+            (None, None) => (self.open_to_read(id)?, false, false),
+        };
+        let read = self.read_from(id, &file, index);
+        let is_large = self
+            .known(id)
+            .is_ok_and(|known| known.stamp.size > CHUNK_BYTES);
+        if is_kept {
+            self.readers.kept.insert(id, file);
+        } else if was_open || is_large && self.readers.recent.len() < OPEN_MAX {
+            self.readers.recent.insert(id, file);
+        }
+        // The file may have become private by the change that has just been found.
+        read.map(|(data, is_vouched)| Chunk {
+            data: data.into(),
+            may_be_kept: is_vouched && !is_private && !self.is_private(id),
+        })
+    }
+
+    /// Returns a chunk, and whether the file's version vouches for it.
+    fn read_from(&mut self, id: NodeId, file: &File, index: u64) -> Result<(Vec<u8>, bool)> {
+        let status = self.mounts.status_of(file)?;
+        let is_named = !self.known(id)?.names.is_empty() && status.nlink > 0;
+        if is_named {
+            self.compare(id, &status);
+        }
+        // No version of another file system is relied on.
+        if self
+            .mount_of(id)
+            .is_ok_and(|mount| mount.volume.has_true_versions)
+        {
+            await_next_tick(status.stamp.ctime);
+        }
+        let data = read_chunk(file, index, status.stamp.size)?;
+        let is_vouched = is_named && self.vouch((id, index), file, &data);
+        Ok((data, is_vouched))
+    }
+
+    /// Holds the files open that the container's processes have open, and no others.
+    pub(crate) fn hold(&mut self, open: &[NodeId]) {
+        let mut former = std::mem::take(&mut self.readers.recent);
+        for id in open.iter().copied().take(KEPT_MAX) {
+            // After a failure the job gets an error if it reads the file when that is gone.
+            let file = former.remove(&id).or_else(|| self.open_to_read(id).ok());
+            self.readers.recent.extend(file.map(|file| (id, file)));
+        }
+    }
+
+    /// Holds a file open until it is released.
+    pub(super) fn keep(&mut self, id: NodeId) -> Result<()> {
+        if self.readers.kept.len() >= KEPT_MAX {
+            return Err(Errno::MFILE);
+        }
+        let file = self.open_file(id, OFlags::RDONLY)?;
+        self.readers.kept.insert(id, file);
+        Ok(())
+    }
+
+    /// Closes all files. No process is left that could read them.
+    pub(crate) fn close_files(&mut self) {
+        self.readers = Readers::default();
+    }
+}

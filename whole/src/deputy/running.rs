@@ -1,0 +1,274 @@
+//! A job that the host has been sent, until its changes and its output are at home, or the user knows what is missing.
+
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::sync::{Arc, MutexGuard};
+use std::time::{Duration, Instant};
+
+use nix::poll::PollFlags;
+use nix::time::ClockId;
+use node::api::job::shown;
+use sys::thread::lock;
+
+use super::{Deputy, State};
+use crate::deputy::mirror::Mirror;
+use crate::shared::requests::{Outcome, Reply};
+use crate::shared::stream::Stream;
+use crate::shared::wire::{Ending, JobId, Progress};
+use crate::shared::{clock, local, threads, untold};
+
+const PROGRESS_EVERY: Duration = Duration::from_millis(500);
+
+pub(super) struct Running<'a> {
+    deputy: &'a Arc<Deputy>,
+    client: &'a UnixStream,
+    id: JobId,
+    streams: Vec<Arc<Stream>>,
+    before: Usage,
+    /// Whether the client has been told that the host is silent.
+    knows_silence: bool,
+    /// The request for approval that the client has been told.
+    approval: Option<String>,
+}
+
+const UNPASSED: &str = "a message between the job and a process on this machine has lost its descriptors: only pipes, \
+    terminals, connections, and files that are open in one direction can cross; run both programs on one side";
+/// What the deputy has used since its start.
+pub(super) struct Usage {
+    sent_bytes: u64,
+    received_bytes: u64,
+    cpu: Duration,
+}
+
+impl Usage {
+    pub(super) fn of(deputy: &Deputy) -> Usage {
+        Usage {
+            sent_bytes: deputy.traffic.sent_bytes(),
+            received_bytes: deputy.traffic.received_bytes(),
+            cpu: sys::process::cpu_time(std::process::id().cast_signed()),
+        }
+    }
+}
+
+impl<'a> Running<'a> {
+    pub(super) fn new(
+        deputy: &'a Arc<Deputy>,
+        client: &'a UnixStream,
+        id: JobId,
+        streams: Vec<Arc<Stream>>,
+        before: Usage,
+    ) -> Running<'a> {
+        Running {
+            deputy,
+            client,
+            id,
+            streams,
+            before,
+            knows_silence: false,
+            approval: None,
+        }
+    }
+
+    fn tell(&self, reply: &Reply) {
+        // A client that has gone needs no news.
+        let _ = local::send(self.client, reply, &[]);
+    }
+
+    /// Waits until the state `is_ready`, and shows the client meanwhile what takes time. `None`: the host is lost, or the client gives
+    /// it up.
+    fn wait(&mut self, is_ready: impl Fn(&State) -> bool) -> Option<MutexGuard<'a, State>> {
+        let (deputy, mut shown) = (self.deputy, Progress::default());
+        loop {
+            let state = deputy.wait_within(PROGRESS_EVERY, &is_ready);
+            if is_ready(&state) || state.lost.is_some() {
+                return is_ready(&state).then_some(state);
+            }
+            let (progress, silence, is_alone) =
+                (state.progress, state.silence, state.jobs.len() == 1);
+            let approval = state.approval.clone();
+            drop(state);
+            if let Some(line) = approval.filter(|line| self.approval.as_ref() != Some(line)) {
+                self.approval = Some(line.clone());
+                self.tell(&Reply::Approval(line));
+            }
+            match (
+                std::mem::replace(&mut self.knows_silence, silence.is_some()),
+                silence,
+            ) {
+                (false, Some((since, wait))) => self.tell(&Reply::Silent(since.elapsed(), wait)),
+                (true, Some(_)) if self.is_given_up() => {
+                    // That frees the job's locks at home.
+                    is_alone.then(|| {
+                        deputy.lose("it was silent when mosexec was told to end".to_owned())
+                    });
+                    return None;
+                }
+                (true, Some(_)) => {}
+                (true, None) => self.tell(&Reply::Back),
+                (false, None) => {
+                    if std::mem::replace(&mut shown, progress) != Progress::default()
+                        || progress != Progress::default()
+                    {
+                        let sent_bytes = deputy.traffic.sent_bytes() - self.before.sent_bytes;
+                        self.tell(&Reply::Progress(progress, sent_bytes));
+                    }
+                }
+            }
+        }
+    }
+
+    fn is_given_up(&self) -> bool {
+        let end = [Some((self.client.as_fd(), PollFlags::POLLIN))];
+        !threads::poll(end, Some(Duration::ZERO))[0].is_empty()
+    }
+
+    /// Follows a job in this `directory` to its end, and tells the client. The next job tells what that does not hear.
+    pub(super) fn conclude(mut self, directory: &Path) -> io::Result<()> {
+        let id = self.id;
+        let has_ended = |state: &State| state.jobs.get(&id).is_some_and(|job| job.ending.is_some());
+        let ending =
+            (self.wait(has_ended)).and_then(|mut state| state.jobs.get_mut(&id)?.ending.take());
+        let reply = match ending {
+            Some(Ok(ending)) => match self.finish(ending, directory) {
+                Some(outcome) => Reply::Ended(Box::new(outcome)),
+                None => self.report_loss(),
+            },
+            Some(Err(why)) => {
+                self.streams.iter().for_each(|stream| stream.abandon());
+                Reply::Failed(shown(&why))
+            }
+            None => self.report_loss(),
+        };
+        if self.knows_silence && !matches!(reply, Reply::Lost(_)) {
+            self.tell(&Reply::Back);
+        }
+        self.deputy.change(|state| state.jobs.remove(&id));
+        local::send(self.client, &reply, &[]).inspect_err(|_| {
+            let lines = match &reply {
+                Reply::Ended(outcome) => &outcome.problems[..],
+                Reply::Lost(lines) => lines,
+                _ => &[],
+            };
+            self.deputy.change(|state| state.leave_untold(lines));
+        })
+    }
+
+    fn finish(&mut self, ending: Ending, directory: &Path) -> Option<Outcome> {
+        let (deputy, ended) = (self.deputy, Instant::now());
+        let host = &deputy.setup.host;
+        // Files that are made here afterwards have to be newer than the job's.
+        let clocks = clock::await_time(ClockId::CLOCK_REALTIME_COARSE, ending.now);
+        let is_alone = self.wait(|state| state.applied >= ending.after)?.jobs.len() == 1;
+        let mirror = lock(&deputy.mirror);
+        let (has_unmade, hints) = (mirror.has_unmade(), mirror.hints(directory));
+        let mut incomplete = Vec::from_iter(
+            ending
+                .incomplete
+                .iter()
+                .take(1 << 16)
+                .map(|id| mirror.path(*id)),
+        );
+        incomplete.sort();
+        drop(mirror);
+        if has_unmade && is_alone {
+            let savings = lock(&deputy.state).savings;
+            let withdraw = |mirror: &mut Mirror| {
+                let has_unmade = mirror.has_unmade();
+                mirror.withdraw_failures();
+                has_unmade
+            };
+            if deputy.with_mirror(withdraw) {
+                // A container that ends saves them, too.
+                drop(self.wait(|state| state.savings > savings));
+            }
+        }
+        let mut problems =
+            std::mem::take(&mut lock(&deputy.state).jobs.get_mut(&self.id)?.problems);
+        let draining = ended.elapsed();
+        if has_unmade
+            && !problems.is_empty()
+            && (!is_alone || !lock(&deputy.state).saved.is_empty())
+        {
+            problems.push(format!(
+                "these changes are not lost: {}",
+                deputy.setup.how_to_fetch()
+            ));
+        }
+        problems.extend(untold::incomplete(&incomplete));
+        problems
+            .extend((clocks.err()).map(|seconds| format!("{host}: {}", clock::complaint(seconds))));
+        let failures = self
+            .streams
+            .iter()
+            .filter_map(|stream| stream.finish().err());
+        problems.extend(failures.map(|error| format!("cannot write the job's output: {error}")));
+        let after = Usage::of(deputy);
+        let mut remarks = deputy.servers.take_remarks(ending.exit.cpu);
+        remarks.extend(
+            std::mem::take(&mut lock(&deputy.state).has_unpassed).then(|| UNPASSED.to_owned()),
+        );
+        Some(Outcome {
+            remarks,
+            exit: ending.exit,
+            problems,
+            hints,
+            waited: ending.waited,
+            misses: ending.misses,
+            draining,
+            sent_bytes: after.sent_bytes - self.before.sent_bytes,
+            received_bytes: after.received_bytes - self.before.received_bytes,
+            deputy_cpu: after.cpu.saturating_sub(self.before.cpu),
+        })
+    }
+
+    fn report_loss(&self) -> Reply {
+        let (deputy, host) = (self.deputy, &self.deputy.setup.host);
+        let Some(why) = lock(&deputy.state).lost.clone() else {
+            let line = format!(
+                "other jobs wait for {host}: this job is killed when that is back, and its changes arrive then"
+            );
+            return Reply::Lost(vec![line]);
+        };
+        self.streams.iter().for_each(|stream| _ = stream.finish());
+        let mut mirror = lock(&deputy.mirror);
+        mirror.drop_locks();
+        let unfinished = mirror.unfinished();
+        drop(mirror);
+        let mut state = lock(&deputy.state);
+        let mut lines = vec![match state.has_ended {
+            true => format!("the job has been killed: its container on {host} was ended"),
+            false => format!(
+                "the job has ended with its container on {host} ({why}): its latest changes of files may be missing here"
+            ),
+        }];
+        lines.extend(
+            state
+                .jobs
+                .remove(&self.id)
+                .into_iter()
+                .flat_map(|job| job.problems),
+        );
+        lines.extend(untold::incomplete(&unfinished));
+        let (named, count) = &state.unsent;
+        let more = count.saturating_sub(named.len() as u64);
+        let missing = named.iter().filter(|(seq, _)| *seq > state.applied);
+        let missing = missing.map(|(_, path)| Path::new(path));
+        let missing =
+            Vec::from_iter(missing.filter(|path| !unfinished.iter().any(|it| it == path)));
+        lines.extend(
+            missing
+                .iter()
+                .map(|path| format!("{} lacks what the job has written", path.display())),
+        );
+        lines.extend((more > 0 && !missing.is_empty()).then(|| format!("so do {more} more files")));
+        lines.extend((!state.has_ended).then(|| {
+            format!(
+                "if the host still has them, {}",
+                deputy.setup.how_to_fetch()
+            )
+        }));
+        Reply::Lost(lines)
+    }
+}

@@ -1,0 +1,112 @@
+//! What the deputy's threads know of the container and its jobs.
+
+use std::ffi::OsString;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use foldhash::HashMap;
+use protocol::contact::REPORTED_AFTER;
+use replica::Seq;
+
+use super::fifos;
+use crate::shared::requests::Started;
+use crate::shared::sockets::Addresses;
+use crate::shared::stream::Stream;
+use crate::shared::wire::{self, Ending, JobId, Process, Progress, StreamId};
+
+/// Most problems that wait for a job to tell them.
+const PROBLEMS_MAX: usize = 40;
+
+#[derive(Default)]
+pub(super) struct State {
+    /// What each job is told at its start. `None`: the container is not ready.
+    pub(super) ready: Option<Started>,
+    /// The pid of the host's runtime.
+    pub(super) runtime: u32,
+    pub(super) applied: Seq,
+    /// See [`wire::ToHome::Unsent`].
+    pub(super) unsent: (Vec<(Seq, OsString)>, u64),
+    /// The changes that did not reach home and that the host keeps, and how often it has named them.
+    pub(super) saved: Vec<wire::Summary>,
+    pub(super) savings: u64,
+    /// Since when the host is silent, and how long it is waited for, if the user is to know that.
+    pub(super) silence: Option<(Instant, Duration)>,
+    /// When its last message has come.
+    pub(super) heard: Option<Instant>,
+    /// A line for the user while a new login waits for approval.
+    pub(super) approval: Option<String>,
+    /// Bytes of streams since their sum was last checked.
+    pub(super) unchecked_bytes: usize,
+    pub(super) jobs: HashMap<JobId, Job>,
+    pub(super) streams: HashMap<StreamId, Arc<Stream>>,
+    /// Connections that have no stream yet.
+    pub(super) connecting: usize,
+    pub(super) fifos: fifos::Fifos,
+    /// Whether descriptors have been passed that cannot cross, and no job has said so.
+    pub(super) has_unpassed: bool,
+    pub(super) addresses: Addresses,
+    pub(super) last_job: JobId,
+    /// The device of that job's `/dev/shm`.
+    pub(super) shared_memory: Option<u64>,
+    /// No process is left of the jobs up to this one, and their changes end with this entry.
+    pub(super) idle: (JobId, Seq),
+    pub(super) linger: Duration,
+    pub(super) idle_since: Option<Instant>,
+    /// Connections that are being served.
+    pub(super) clients: usize,
+    pub(super) progress: Progress,
+    /// The host's last answer to [`ToHost::List`], and the number of its answers.
+    pub(super) processes: Vec<Process>,
+    pub(super) listings: u64,
+    /// Problems that have come while no job ran.
+    pub(super) untold: Vec<String>,
+    /// See [`wire::ToHome::Closing`].
+    pub(super) is_closing: bool,
+    pub(super) is_ending: bool,
+    /// Whether the host has ended the container with all changes at home.
+    pub(super) has_ended: bool,
+    /// Why the host is gone.
+    pub(super) lost: Option<String>,
+}
+
+#[derive(Default)]
+pub(super) struct Job {
+    pub(super) ending: Option<Result<Ending, String>>,
+    pub(super) problems: Vec<String>,
+}
+
+impl State {
+    pub(super) fn has_processes(&self) -> bool {
+        self.idle.0 < self.last_job
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.jobs.is_empty() && !self.has_processes() && self.applied >= self.idle.1
+    }
+
+    /// Whether the link is out, or the host has left a ping of this `time` unanswered for too long.
+    pub(super) fn is_silent_since(&self, time: Instant) -> bool {
+        self.silence.is_some() || self.heard < Some(time) && time.elapsed() >= REPORTED_AFTER
+    }
+
+    pub(super) fn takes_jobs(&self) -> bool {
+        !self.is_closing && !self.is_ending && self.lost.is_none()
+    }
+
+    /// Has all jobs tell these problems, or else the next one.
+    pub(super) fn add_problems(&mut self, problems: &[String]) {
+        if self.jobs.is_empty() {
+            self.leave_untold(problems);
+        }
+        (self.jobs.values_mut()).for_each(|job| add_some(&mut job.problems, problems));
+    }
+
+    pub(super) fn leave_untold(&mut self, problems: &[String]) {
+        add_some(&mut self.untold, problems);
+    }
+}
+
+fn add_some(list: &mut Vec<String>, problems: &[String]) {
+    let room = PROBLEMS_MAX.saturating_sub(list.len());
+    list.extend(problems.iter().take(room).cloned());
+}

@@ -1,0 +1,117 @@
+//! Answers mosps, mostop and the node's daemon as the home proxy of a job does, while the container has processes.
+
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::poll::PollFlags;
+use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use node::api::job::{
+    self, HOME_NODE, Kept, Listing, Migrated, PROCESSES_MAX, Reply, Request, TEXT_BYTES_MAX,
+};
+use node::api::json_line;
+use sys::thread::lock;
+
+use super::{Deputy, Way};
+use crate::shared::threads;
+use crate::shared::wire::{Process, ToHost};
+
+/// How soon the socket goes when the container is idle.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+const LIST_WITHIN: Duration = Duration::from_secs(2);
+/// Why a process does not move, and the word for that.
+const WHY: &str = "its job runs there as a whole (--whole)";
+const WHY_WORD: &str = "whole";
+
+pub(super) fn serve(deputy: &Arc<Deputy>) {
+    while deputy.wait(|state| state.has_processes()).lost.is_none() {
+        let Ok(listener) = job::listen(std::process::id().cast_signed()) else {
+            return;
+        };
+        while lock(&deputy.state).has_processes() {
+            let [events] = threads::poll(
+                [Some((listener.as_fd(), PollFlags::POLLIN))],
+                Some(LOOK_EVERY),
+            );
+            if !events.is_empty()
+                && let Ok((tool, _)) = listener.accept()
+            {
+                // A tool that has gone needs no answer.
+                let _ = talk(deputy, &tool);
+            }
+        }
+    }
+}
+
+fn talk(deputy: &Deputy, tool: &UnixStream) -> anyhow::Result<()> {
+    let user = getsockopt(tool, PeerCredentials)?.uid();
+    if user != 0 && user != sys::process::ids().uid {
+        return Ok(json_line::write(
+            tool,
+            &Err::<Reply, _>("it is another user's job"),
+        )?);
+    }
+    tool.set_read_timeout(Some(job::TOOL_TIMEOUT))?;
+    tool.set_write_timeout(Some(job::TOOL_TIMEOUT))?;
+    let answer = match serde_json::from_str(&json_line::read(tool, job::REQUEST_BYTES_MAX)?)? {
+        Request::List => Ok(Reply::Listed(list(deputy))),
+        Request::Migrate { pid, .. } => Ok(Reply::Migrated(Migrated {
+            moved: Vec::new(),
+            stayed: vec![(pid, WHY.to_owned())],
+        })),
+        Request::Describe { .. } => Ok(Reply::Described(job::Description::default())),
+        Request::Examine { .. } => Ok(Reply::Examined),
+        Request::Revoke { nodes, .. } => {
+            if deputy.setup.way == Way::Cluster && nodes.contains(&deputy.setup.host) {
+                deputy.lose("it has been revoked".to_owned());
+            }
+            Ok(Reply::Revoked)
+        }
+        Request::Checkpoint { .. } | Request::Dump { .. } => {
+            Err("a job under --whole has neither checkpoints nor recordings")
+        }
+    };
+    Ok(json_line::write(tool, &answer)?)
+}
+
+fn list(deputy: &Deputy) -> Listing {
+    let answers = lock(&deputy.state).listings;
+    deputy.host.send(&ToHost::List);
+    let processes = deputy
+        .wait_within(LIST_WITHIN, |state| state.listings > answers)
+        .processes
+        .clone();
+    let cut = |text: &str| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
+    let describe = |process: &Process| job::Process {
+        pid: process.pid,
+        parent: process.parent,
+        uid: sys::process::ids().uid,
+        command: cut(&process.command),
+        name: cut(&process.name),
+        began: process.began,
+        age: process.age.as_secs_f64(),
+        stay: process.age.as_secs_f64(),
+        node: HOME_NODE + 1,
+        host: deputy.setup.host.clone(),
+        why: Some(WHY.to_owned()),
+        why_word: Some(WHY_WORD.to_owned()),
+        bound: true,
+        cpu: process.cpu.as_secs_f64(),
+        cpu_there: Some(process.cpu.as_secs_f64()),
+        memory: Some(process.memory_bytes),
+        nice: process.nice,
+        state: Some(process.state),
+        threads: process.threads,
+        ..job::Process::default()
+    };
+    Listing {
+        home: deputy.setup.home.clone(),
+        cluster: deputy.setup.cluster.clone(),
+        daemon: deputy.setup.way.daemon().map(str::to_owned),
+        confined: deputy.setup.confined.is_some(),
+        kept: Kept::Locked,
+        processes: processes.iter().take(PROCESSES_MAX).map(describe).collect(),
+        ..Listing::default()
+    }
+}

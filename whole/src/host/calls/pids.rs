@@ -1,0 +1,34 @@
+//! `kill(pid, 0)`, by which a program tests whether the process in a pid file lives. That may be one at home.
+
+use std::io;
+
+use sys::proc_text;
+use sys::seccomp::watch::{Action, Row, When};
+
+use super::{Call, Verdict, error};
+use crate::host::Services;
+use crate::shared::wire::Question;
+
+pub(crate) const ROW: Row = (libc::SYS_kill, When::Is(1, 0), Action::Notify);
+
+/// Returns the number of pid namespaces in which a thread has an id.
+fn depth(thread: i32) -> usize {
+    let status = proc_text::status(thread);
+    proc_text::status_field(&status, "NSpid:").map_or(0, |ids| ids.split_whitespace().count())
+}
+
+/// Serves that call.
+pub(crate) fn serve(call: &Call<'_>, services: &Services) -> io::Result<Verdict> {
+    let pid = call.argument(0) as i32;
+    // A namespace that the job has made has no ids of home natively, either.
+    let is_nested = || depth(call.thread()) > depth(std::process::id().cast_signed()) + 1;
+    if pid <= 0 || services.processes.has(pid) || is_nested() {
+        return Ok(Verdict::Proceed);
+    }
+    let answer = services
+        .questions
+        .ask(Question::Lives(pid), |_, answer| answer);
+    call.await_result(&answer, false)?
+        .map(|_| Verdict::Done)
+        .map_err(error)
+}

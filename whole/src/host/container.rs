@@ -1,0 +1,226 @@
+//! The container as its parent sees it: namespaces, and the socket to their [init].
+
+pub(super) mod command;
+pub(super) mod fetch;
+pub(super) mod init;
+pub(super) mod leader;
+pub(super) mod mounts;
+pub(super) mod pty;
+pub(super) mod root;
+pub(super) mod terminals;
+
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use replica::{Kind, Mount, NodeId};
+use sys::process::{self, Ids, Side};
+use sys::thread::lock;
+
+use super::files::Files;
+use super::files::shared_memory::Layers;
+use super::fuse::kernel::{self, Mounted};
+use crate::shared::local;
+use crate::shared::wire::Welcome;
+use init::{FromInit, ToInit};
+use mounts::{Progress, Wanted};
+
+const NAMESPACES: i32 = libc::CLONE_NEWUSER
+    | libc::CLONE_NEWNS
+    | libc::CLONE_NEWPID
+    | libc::CLONE_NEWUTS
+    | libc::CLONE_NEWIPC
+    | libc::CLONE_NEWNET;
+
+/// Dropping it kills all of its processes.
+pub(super) struct Container {
+    init: i32,
+    pub(super) socket: UnixStream,
+    root: Option<Mounted>,
+    /// The user's ids in it.
+    ids: Ids,
+    /// Its user namespace, as the links in `/proc` name that.
+    pub(super) namespace: PathBuf,
+}
+
+/// The parts of a container that is ready.
+pub(super) struct Entered {
+    pub(super) proc: OwnedFd,
+    /// The listener of its [calls](super::calls).
+    pub(super) calls: OwnedFd,
+    /// The socket on which its init is asked for new sockets.
+    pub(super) factory: OwnedFd,
+}
+
+fn mounted(root: NodeId, is_read_only: bool, files: Vec<OwnedFd>) -> Option<Mounted> {
+    let [channel, place] = files.try_into().ok()?;
+    Some(Mounted {
+        root,
+        is_read_only,
+        channel,
+        place,
+    })
+}
+
+impl Container {
+    /// Makes the namespaces, in which this user has the ids `inside`, and mounts a FUSE file system there.
+    pub(super) fn start(inside: Ids) -> anyhow::Result<Container> {
+        let refused = |error: io::Error| {
+            anyhow!(
+                "make namespaces: {error}{}",
+                sys::features::namespace_hint(&error)
+            )
+        };
+        ensure!(
+            !sys::proc_text::read("/proc/sys/kernel/yama/ptrace_scope")
+                .is_ok_and(|scope| scope.trim() == "3"),
+            "its kernel.yama.ptrace_scope is 3, so the locks and sockets of jobs cannot be served: its administrator has to set a lower one, and reboot"
+        );
+        let (socket, of_init) = UnixStream::pair().context("make a socket")?;
+        let init = match process::fork_into(NAMESPACES).map_err(refused)? {
+            Side::Parent(pid) => pid,
+            Side::Child => {
+                drop(socket);
+                process::exit_now(init::run(&of_init, inside))
+            }
+        };
+        drop(of_init);
+        let mut container = Container {
+            init,
+            socket,
+            root: None,
+            ids: inside,
+            namespace: PathBuf::new(),
+        };
+        let outside = process::ids();
+        let maps = [
+            ("setgroups", "deny".to_owned()),
+            ("uid_map", format!("{} {} 1", inside.uid, outside.uid)),
+            ("gid_map", format!("{} {} 1", inside.gid, outside.gid)),
+        ];
+        for (name, text) in maps {
+            std::fs::write(format!("/proc/{init}/{name}"), text).map_err(refused)?;
+        }
+        container.namespace =
+            std::fs::read_link(format!("/proc/{init}/ns/user")).map_err(refused)?;
+        local::send(&container.socket, &ToInit::Mount, &[]).context("tell the container's init")?;
+        container.root = mounted(NodeId::ROOT, false, container.hear()?.1);
+        Ok(container)
+    }
+
+    fn hear(&self) -> anyhow::Result<(FromInit, Vec<OwnedFd>)> {
+        match local::receive(&self.socket).context("hear from the container's init")? {
+            (FromInit::Failed(why), _) => bail!(why),
+            heard => Ok(heard),
+        }
+    }
+
+    /// Returns a pidfd of its init.
+    pub(super) fn pidfd(&self) -> anyhow::Result<OwnedFd> {
+        sys::pidfd::open(self.init).context("open the container's init")
+    }
+
+    /// Returns the file system of its root.
+    pub(super) fn take_root(&mut self) -> anyhow::Result<Mounted> {
+        self.root
+            .take()
+            .context("the container's root is served already")
+    }
+
+    /// Has the init enter the root, which must be served by now.
+    pub(super) fn describe_home(&self, home: &Welcome) -> anyhow::Result<()> {
+        let enter = ToInit::Enter {
+            hostname: home.hostname.clone(),
+            pids: home.pids.clone(),
+            device: home.root.attr.device,
+        };
+        local::send(&self.socket, &enter, &[]).context("tell the container's init")
+    }
+
+    /// Waits until it has done so.
+    pub(super) fn await_root(&self) -> anyhow::Result<Entered> {
+        let (message, files) = self.hear()?;
+        let (FromInit::Entered, Ok([proc, calls, factory])) = (message, <[_; 3]>::try_from(files))
+        else {
+            bail!("the container's init has sent an unexpected message")
+        };
+        Ok(Entered {
+            proc,
+            calls,
+            factory,
+        })
+    }
+
+    /// Gives the container home's `mounts`, and serves them with these `files`.
+    pub(super) fn arrange(&self, mounts: &[Mount], files: &Arc<Files>) -> anyhow::Result<()> {
+        let state = lock(&files.state);
+        let describe = |mount: &Mount| {
+            let is_directory = state.replica.attr(mount.node).ok()?.kind == Kind::Directory;
+            Some(Wanted {
+                mount: *mount,
+                path: state.replica.path(mount.node).into(),
+                is_directory,
+            })
+        };
+        let order = ToInit::Arrange(mounts.iter().filter_map(describe).collect());
+        drop(state);
+        self.order(&order, files)
+    }
+
+    /// Has the kernel forget what it knows of the names in `/dev/shm`.
+    pub(super) fn refresh_shared_memory(&self, files: &Arc<Files>) {
+        // It fails only while the container ends.
+        let _ = self.order(&ToInit::Refresh, files);
+    }
+
+    /// Gives the init an order about mounts, and waits until that is carried out.
+    fn order(&self, order: &ToInit, files: &Arc<Files>) -> anyhow::Result<()> {
+        let (socket, of_init) = UnixStream::pair()?;
+        local::send(&self.socket, order, &[of_init.as_fd()])?;
+        drop(of_init);
+        while let Ok((progress, descriptors)) = local::receive(&socket) {
+            match progress {
+                Progress::Connected(mount) => {
+                    // The kernel holds a root without having looked it up.
+                    let _ = files.with(|state| state.replica.refer(mount.node));
+                    let mounted = mounted(mount.node, mount.is_read_only, descriptors);
+                    kernel::connect(
+                        files,
+                        mounted.context("a mount without its descriptors")?,
+                        self.ids,
+                    )?
+                }
+                Progress::Disconnected(root) => {
+                    files.kernel.disconnect(root);
+                    files.with(|state| state.replica.forget(root, 1));
+                }
+                Progress::Layered => {
+                    let layers = <[_; 2]>::try_from(descriptors).ok();
+                    *lock(&files.shared_memory) =
+                        layers.map(|[upper, lower]| Layers::new(upper, lower));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Kills all processes, and waits for their end.
+    pub(super) fn end(&mut self) {
+        if let init @ 1.. = std::mem::take(&mut self.init) {
+            // Neither fails: it is our child.
+            let _ =
+                sys::signal_sets::kill(init, libc::SIGKILL).and_then(|()| process::wait_for(init));
+        }
+    }
+}
+
+impl Drop for Container {
+    fn drop(&mut self) {
+        // Closing the device fails all calls that wait for it.
+        self.root = None;
+        self.end();
+    }
+}

@@ -1,0 +1,173 @@
+//! Becoming a job's command, with all that mosexec has inherited.
+
+use std::ffi::{CString, OsString};
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+
+use nix::sys::stat::{Mode, umask};
+use sys::limits::{self, Limit};
+use sys::{process, signal_sets};
+
+use super::fetch::{self, Saved};
+use crate::shared::job::{FAILED, Spec, Task};
+
+/// As of env(1).
+const CANNOT_EXECUTE: i32 = 126;
+const NOT_FOUND: i32 = 127;
+/// The variables by which tools that use one core by default are given more, and the text before the number.
+const WORKER_VARIABLES: [(&str, &str); 3] = [
+    ("MAKEFLAGS", "-j"),
+    ("CTEST_PARALLEL_LEVEL", ""),
+    ("CMAKE_BUILD_PARALLEL_LEVEL", ""),
+];
+
+/// Executes the command with these open `files`. Returns an exit code if that fails, or if the job is about `saved` changes.
+pub(crate) fn execute(mut spec: Spec, files: Vec<OwnedFd>, saved: &Saved) -> i32 {
+    if spec.task != Task::Command {
+        // Higher numbers may be those of the saved changes.
+        let is_standard = |number: &i32| *number <= libc::STDERR_FILENO;
+        (spec.files.iter_mut()).for_each(|file| file.numbers.retain(is_standard));
+    } else {
+        fetch::clean_up(saved);
+    }
+    if let Some(number) = spec.jobs {
+        add_workers(
+            &mut spec.environment,
+            number.unwrap_or_else(crate::host::cores),
+        );
+    }
+    let entry = |(name, value): &(OsString, OsString)| {
+        CString::new([name.as_bytes(), b"=", value.as_bytes()].concat()).ok()
+    };
+    sys::exec::set_environment(spec.environment.iter().filter_map(entry).collect());
+    if let Err(error) = place(&spec, files) {
+        eprintln!("mosexec: give the command its descriptors: {error}");
+        return FAILED;
+    }
+    if let Some(Err(error)) = spec.is_confined.then(sys::privileges::drop_all) {
+        eprintln!("mosexec: drop the capabilities of the command: {error}");
+        return FAILED;
+    }
+    umask(Mode::from_bits_truncate(spec.umask));
+    for (resource, (soft, hard)) in (0..limits::KINDS).zip(spec.limits) {
+        // As under ssh, this machine's hard limits hold, too.
+        let hard = limits::get(0, resource).map_or(hard, |own| own.hard.min(hard));
+        let _ = limits::set(
+            0,
+            resource,
+            Limit {
+                soft: soft.min(hard),
+                hard,
+            },
+        );
+    }
+    // The same for its priority.
+    let _ = sys::priority::lower(spec.nice.clamp(0, 19) as u8);
+    signal_sets::ignore(spec.ignored);
+    signal_sets::block(spec.blocked);
+    if spec.task != Task::Command {
+        return fetch::run(saved, &spec.host, spec.task == Task::Fetch);
+    }
+    let command = Vec::from_iter(
+        spec.command
+            .into_iter()
+            .filter_map(|word| CString::new(word.into_vec()).ok()),
+    );
+    let errno = nix::errno::Errno::from_raw(
+        sys::exec::replace(&command)
+            .raw_os_error()
+            .unwrap_or(libc::EINVAL),
+    );
+    eprintln!(
+        "mosexec: {}: {}",
+        command
+            .first()
+            .map_or("".into(), |name| name.to_string_lossy()),
+        errno.desc()
+    );
+    if errno == nix::errno::Errno::ENOENT {
+        NOT_FOUND
+    } else {
+        CANNOT_EXECUTE
+    }
+}
+
+/// Gives each file its numbers. All other descriptors are closed by the exec.
+fn place(spec: &Spec, files: Vec<OwnedFd>) -> io::Result<()> {
+    limits::raise(0, limits::RLIMIT_NOFILE, limits::UNLIMITED)?;
+    let is_wanted = |fd: &OwnedFd| {
+        spec.files
+            .iter()
+            .any(|file| file.numbers.contains(&std::os::fd::AsRawFd::as_raw_fd(fd)))
+    };
+    let mut aside = Vec::new();
+    for mut file in files {
+        while is_wanted(&file) {
+            let copy = file.try_clone()?;
+            // Its number stays taken until it gets its own file.
+            std::mem::forget(std::mem::replace(&mut file, copy));
+        }
+        aside.push(file);
+    }
+    process::close_all_on_exec()?;
+    for (inherited, file) in spec.files.iter().zip(&aside) {
+        inherited
+            .numbers
+            .iter()
+            .try_for_each(|number| process::place(file.as_fd(), *number))?;
+    }
+    Ok(())
+}
+
+/// Lets tools use so many `workers`, unless the user has given them a number.
+fn add_workers(environment: &mut Vec<(OsString, OsString)>, workers: u32) {
+    for (name, option) in WORKER_VARIABLES {
+        let wanted = format!("{option}{workers}");
+        match environment.iter_mut().find(|(other, _)| other == name) {
+            None => environment.push((name.into(), wanted.into())),
+            Some((_, value)) if !option.is_empty() => {
+                *value = with_option(value.as_bytes(), &wanted)
+            }
+            Some(_) => {}
+        }
+    }
+}
+
+/// Adds `-jN` to `MAKEFLAGS`: behind the first word, which may be letters without a dash, and before the user's options, which win.
+fn with_option(flags: &[u8], option: &str) -> OsString {
+    let first = flags.split(|byte| *byte == b' ').next().unwrap_or_default();
+    let letters = if first.iter().all(u8::is_ascii_alphanumeric) {
+        first
+    } else {
+        &[]
+    };
+    if letters.contains(&b'j') {
+        return OsString::from_vec(flags.to_vec());
+    }
+    OsString::from_vec(
+        [
+            letters,
+            b" ",
+            option.as_bytes(),
+            b" ",
+            flags[letters.len()..].trim_ascii_start(),
+        ]
+        .concat(),
+    )
+}
+
+#[test]
+fn a_number_of_the_user_wins() {
+    let added = [
+        ("", " -j8 "),
+        ("s", "s -j8 "),
+        ("-j2", " -j8 -j2"),
+        ("j2", "j2"),
+        ("k -- A=1", "k -j8 -- A=1"),
+        ("A=1", " -j8 A=1"),
+    ];
+    for (flags, expected) in added {
+        assert_eq!(with_option(flags.as_bytes(), "-j8"), expected);
+    }
+}

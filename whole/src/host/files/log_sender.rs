@@ -1,0 +1,196 @@
+//! The thread that sends the log home. An entry waits for a moment, unless somebody waits for it: most temporary files never cross.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use foldhash::HashSet;
+use protocol::{Kind, Sender};
+use replica::{Change, Seq, Step};
+use sys::thread::lock;
+
+use super::{Files, State};
+use crate::host::Services;
+use crate::shared::threads;
+use crate::shared::untold::NAMED_MAX;
+use crate::shared::wire::{self, Batch, Progress, ToHome};
+
+/// An entry is sent after one to two of these.
+const TICK: Duration = Duration::from_millis(400);
+const BATCH_BYTES: u64 = 256 << 10;
+
+struct Upload {
+    files: Arc<Files>,
+    services: Arc<Services>,
+    lane: Sender,
+    next_tick: Instant,
+    /// The log's head at the last tick, and at the one before.
+    young: Seq,
+    ripe: Seq,
+    /// The time that calls had waited at the last tick, and what home has been told.
+    waited: Duration,
+    progress: Progress,
+}
+
+pub(crate) fn start(services: &Arc<Services>, lane: Sender) -> io::Result<()> {
+    let keeper = Arc::clone(&services.keeper);
+    let upload = Upload {
+        files: Arc::clone(&services.files),
+        services: Arc::clone(services),
+        lane,
+        next_tick: Instant::now(),
+        young: 0,
+        ripe: 0,
+        waited: Duration::ZERO,
+        progress: Progress::default(),
+    };
+    threads::spawn("upload", move || {
+        let Err(error) = upload.run();
+        tracing::debug!("send the changes of files home: {error:#}");
+        keeper.lose_home();
+    })
+}
+
+impl Upload {
+    fn run(mut self) -> anyhow::Result<std::convert::Infallible> {
+        let files = Arc::clone(&self.files);
+        loop {
+            let is_awake = |state: &State| {
+                state.is_busy
+                    || state.replica.head() > state.replica.sent()
+                    || self.progress != Progress::default()
+            };
+            drop(threads::wait(&files.upload_due, &files.state, is_awake));
+            let is_due = |state: &State| state.wanted.max(self.ripe) > state.replica.sent();
+            drop(threads::wait_within(
+                &files.upload_due,
+                &files.state,
+                self.next_tick.saturating_duration_since(Instant::now()),
+                is_due,
+            ));
+            self.tick();
+            self.send()?;
+        }
+    }
+
+    /// Ages the log and reports to home, if that is due.
+    fn tick(&mut self) {
+        if Instant::now() < self.next_tick {
+            return;
+        }
+        self.next_tick = Instant::now() + TICK;
+        let state = lock(&self.files.state);
+        let overdue = self.ripe.max(state.wanted);
+        self.ripe = std::mem::replace(&mut self.young, state.replica.head());
+        // Counting takes time, and matters only if somebody waits.
+        let unsent_bytes = if state.wanted > state.replica.sent() {
+            state.replica.unsent_bytes()
+        } else {
+            0
+        };
+        // Home names them if this host is lost.
+        let has_backlog = overdue > state.replica.sent();
+        let unsent = has_backlog.then(|| {
+            let mut files = state.replica.unsent_files();
+            let named = files.by_ref().take(NAMED_MAX);
+            let named = Vec::from_iter(named.map(|(seq, id)| (seq, state.replica.path(id).into())));
+            let count = named.len() + files.count();
+            ToHome::Unsent(named, count as u64)
+        });
+        drop(state);
+        if let Some(unsent) = unsent.filter(|_| self.files.home.queued_bytes() == 0) {
+            self.files.home.send(&unsent);
+        }
+        self.services.opens.report_now_and_then();
+        let waited = self.files.waits().0;
+        let is_waiting = waited - std::mem::replace(&mut self.waited, waited) > TICK / 2;
+        let progress = Progress {
+            is_waiting,
+            unsent_bytes,
+        };
+        if std::mem::replace(&mut self.progress, progress) != progress {
+            self.files.home.send(&ToHome::Progress(progress));
+        }
+    }
+
+    /// Sends all entries that are due.
+    fn send(&mut self) -> anyhow::Result<()> {
+        let files = Arc::clone(&self.files);
+        let state = lock(&files.state);
+        let until = state.wanted.max(self.ripe);
+        if until <= state.replica.sent() && !state.replica.has_unfinished() {
+            return Ok(());
+        }
+        // What a daemon holds open is finished when no job runs: it may never close it.
+        let needs_writers = state.jobs > 0
+            && (state.replica.unsent_entries() > 0 || state.replica.has_unfinished());
+        drop(state);
+        let open = match needs_writers {
+            true => self.services.processes.open_files(None).written,
+            false => HashSet::default(),
+        };
+        // A file that is closed because its writer is killed must not be finished.
+        let are_dying = || self.services.keeper.is_killing() || self.services.processes.are_dying();
+        let open = Some(&open).filter(|_| !needs_writers || !are_dying());
+        while self.send_batch(until, open)? < until {
+            self.tick();
+        }
+        Ok(())
+    }
+
+    /// Returns the entry that has been reached. Without a set of the `open` files all count as open.
+    fn send_batch(&mut self, until: Seq, open: Option<&HashSet<u64>>) -> anyhow::Result<Seq> {
+        // Only a running job has requests that a full link would delay.
+        let mut state = threads::wait(&self.files.upload_due, &self.files.state, |state| {
+            state.window.has_room() || state.jobs == 0
+        });
+        let before = state.replica.sent();
+        // The kernel shows the id until it has asked for the attributes.
+        let batch = state.replica.take(until, BATCH_BYTES, |id, ino| {
+            open.is_none_or(|open| open.contains(&id.0) || open.contains(&ino))
+        });
+        if batch.steps.is_empty() && batch.reached == before {
+            return Ok(before);
+        }
+        let (mut bytes, mut steps) = (0, Vec::new());
+        for step in batch.steps {
+            let spool = if let Step::Write { spool, .. } = &step {
+                state.spools.get(spool).cloned()
+            } else {
+                None
+            };
+            bytes += step.bytes();
+            steps.push((step, spool));
+        }
+        let sent = state.window.begin(bytes, crate::shared::clock::elapsed());
+        state.batches.push_back(sent);
+        drop(state);
+        let changes = steps.into_iter().map(|(step, spool)| match step {
+            Step::Change(change) => Ok(change),
+            Step::Write {
+                file,
+                range,
+                is_append,
+                ..
+            } => {
+                let mut data = vec![0; (range.end - range.start) as usize];
+                spool
+                    .ok_or(io::ErrorKind::NotFound)?
+                    .read(&mut data, range.start)?;
+                Ok(Change::Write {
+                    file,
+                    offset: range.start,
+                    is_append,
+                    data: data.into(),
+                })
+            }
+        });
+        let batch = Batch {
+            changes: changes.collect::<io::Result<_>>()?,
+            reached: batch.reached,
+        };
+        wire::encode(&batch, self.lane.begin());
+        self.lane.send_packed(Kind::Whole, 0)?;
+        Ok(batch.reached)
+    }
+}

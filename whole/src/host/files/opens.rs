@@ -1,0 +1,75 @@
+//! Tells home which files the jobs use, and which of them they have open. Home watches the former, and holds the latter
+//! open. It has to know both before a process there hears from a job, and changes them in answer.
+
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use sys::thread::lock;
+
+use super::Files;
+use crate::host::processes::{OpenFiles, Processes};
+use crate::shared::wire::ToHome;
+
+/// Most ids in one message.
+const IDS_MAX: usize = 32 << 10;
+/// A search that nothing calls for waits so many times as long as the last has taken.
+const SEARCH_PART: u32 = 50;
+
+pub(crate) struct Opens {
+    files: Arc<Files>,
+    processes: Arc<Processes>,
+    /// When the next search of descriptors is due, and that of mappings, too.
+    next_quick: Mutex<Instant>,
+    next_full: Mutex<Instant>,
+}
+
+impl Opens {
+    pub(crate) fn new(files: &Arc<Files>, processes: &Arc<Processes>) -> Opens {
+        Opens {
+            files: Arc::clone(files),
+            processes: Arc::clone(processes),
+            next_quick: Mutex::new(Instant::now()),
+            next_full: Mutex::new(Instant::now()),
+        }
+    }
+
+    /// Reports all that is open now.
+    pub(crate) fn report(&self) {
+        self.search(&self.next_full, true, || self.processes.open_files(None));
+    }
+
+    /// The same, unless that would take a noticeable part of a core.
+    pub(crate) fn report_now_and_then(&self) {
+        self.search(&self.next_full, false, || self.processes.open_files(None));
+    }
+
+    /// Adds the files that processes have descriptors for.
+    pub(crate) fn report_before_output(&self) {
+        let is_called_for = lock(&self.files.state).replica.has_newly_used();
+        self.search(&self.next_quick, is_called_for, || {
+            self.processes.descriptors(None)
+        });
+    }
+
+    fn search(&self, next: &Mutex<Instant>, is_called_for: bool, find: impl FnOnce() -> OpenFiles) {
+        let (mut next, began) = (lock(next), Instant::now());
+        let open = (is_called_for || began >= *next).then(find);
+        if open.is_some() {
+            *next = began + SEARCH_PART * began.elapsed();
+        }
+        if let Some(open) = open.as_ref().filter(|open| open.is_complete) {
+            self.files.mappings.retain(&open.all, began);
+        }
+        // Under the lock, so that the messages keep their order.
+        let mut state = lock(&self.files.state);
+        let used = state.replica.take_used();
+        used.chunks(IDS_MAX)
+            .for_each(|used| self.files.home.send(&ToHome::Used(used.to_vec())));
+        if let Some(mut open) =
+            open.and_then(|open| state.replica.note_open(&open.all, open.is_complete))
+        {
+            open.truncate(IDS_MAX);
+            self.files.home.send(&ToHome::Open(open));
+        }
+    }
+}

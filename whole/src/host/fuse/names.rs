@@ -1,0 +1,211 @@
+//! The requests about names. They can be [echoes](crate::host::files::watchers), and can take [locks](crate::host::files::stale).
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fuser::{Errno, Generation, INodeNo, ReplyEmpty, ReplyEntry, Request};
+use replica::event::Subject;
+use replica::{Kind, NewMode, Place, Refusal, Replica, Stat};
+use sys::process::Ids;
+use sys::thread::lock;
+
+use super::{FOREVER, Server, answer_empty, of_entry};
+use crate::host::container::mounts;
+use crate::host::files::stale;
+use crate::host::files::watchers::Part;
+use crate::shared::clock;
+
+/// The pid in a request of this process, which the container lacks.
+pub(super) const RUNTIME: u32 = 0;
+
+/// Answers with an entry whose name holds for the time `lasts`. That of a [named pipe](crate::host::fifos) never does.
+fn answer_entry(reply: ReplyEntry, result: Result<Option<Stat>, i32>, ids: Ids, lasts: Duration) {
+    match result {
+        Ok(stat) => {
+            let lasts = if stat.is_some_and(|stat| stat.kind == Kind::Fifo) {
+                Duration::ZERO
+            } else {
+                lasts
+            };
+            // The kernel remembers an entry with the id 0 as a missing name.
+            let (attr, attr_lasts) = of_entry(&stat.unwrap_or_default(), ids);
+            reply.entry_with_ttls(&attr_lasts, &lasts, &attr, Generation(0));
+        }
+        Err(errno) => reply.error(Errno::from_i32(errno)),
+    }
+}
+
+impl Server {
+    fn part(&self, dir: INodeNo, name: &OsStr) -> Option<Part> {
+        self.files.watchers.part(self.node(dir), name.as_bytes())
+    }
+
+    /// Returns the part of a name, if the request is an echo.
+    fn echo(&self, request: &Request, dir: INodeNo, name: &OsStr) -> Option<Part> {
+        self.part(dir, name).filter(|_| request.pid() == RUNTIME)
+    }
+
+    /// Answers an echo with a `file` that has so many `more_links` than in the replica.
+    fn answer_echo(&self, reply: ReplyEntry, file: Option<Subject>, more_links: u32) {
+        let stat = file.map(|(node, kind)| {
+            let made_up = Stat {
+                node,
+                ino: node.0,
+                kind,
+                mode: 0o700,
+                has_own_user: true,
+                has_own_group: true,
+                ..Stat::default()
+            };
+            let stat = self
+                .at_once(|replica| replica.refer(node))
+                .unwrap_or(made_up);
+            Stat {
+                nlink: (stat.nlink + more_links).max(1),
+                ..stat
+            }
+        });
+        answer_entry(reply, Ok(stat), self.ids, Duration::ZERO);
+    }
+
+    pub(super) fn look_up(
+        &self,
+        request: &Request,
+        (parent, name): (INodeNo, &OsStr),
+        reply: ReplyEntry,
+    ) {
+        if let Some(part) = self.echo(request, parent, name) {
+            return self.answer_echo(reply, part.before, part.is_unlinked.into());
+        }
+        // An echo must not find the present file in the kernel's cache.
+        let lasts = self.part(parent, name).map_or(FOREVER, |_| Duration::ZERO);
+        let shortcut = mounts::wanted_file(request.pid(), name);
+        let (dir, name, ids) = (self.node(parent), name.to_owned(), self.ids);
+        let find = move |replica: &mut Replica| match shortcut {
+            Some(id) => replica.refer(id).map(Some),
+            None => replica.lookup(dir, name.as_bytes()),
+        };
+        let (files, thread) = (Arc::clone(&self.files), request.pid());
+        self.files.serve(find, move |result| {
+            if let (
+                Ok(Some(Stat {
+                    kind: Kind::Fifo,
+                    node,
+                    ..
+                })),
+                Some(fifos),
+            ) = (result, files.fifos.get())
+            {
+                fifos.note_lookup(node, thread.cast_signed());
+            }
+            answer_entry(reply, result, ids, lasts);
+        });
+    }
+
+    /// Makes a `call` that gives a file the name at `place`. If `may_find` is set, the caller may be content with a
+    /// file that home has given that name meanwhile.
+    fn name<T: Send + 'static>(
+        &self,
+        (request, place, may_find): (&Request, Result<Place, Refusal>, bool),
+        mut call: impl FnMut(&mut Replica, &Place) -> Result<T, Refusal> + Send + 'static,
+        done: impl FnOnce(Result<T, i32>) + Send + 'static,
+    ) {
+        self.files.make_room(0);
+        let caller = place
+            .clone()
+            .ok()
+            .filter(|_| may_find)
+            .map(|place| (request.pid(), place));
+        let (files, repeated, mut has_asked) =
+            (Arc::clone(&self.files), Arc::clone(&self.repeated), false);
+        let call = move |replica: &mut Replica| {
+            let result = call(replica, place.as_ref().map_err(Refusal::clone)?);
+            has_asked |= matches!(result, Err(Refusal::Await(_)));
+            result.map(|value| (value, has_asked))
+        };
+        self.files.serve(call, move |result| match result {
+            Ok((value, true)) => stale::fence(&files, || done(Ok(value))),
+            Ok((value, false)) => done(Ok(value)),
+            // After ESTALE the kernel looks the name up again, and repeats the call once. It knows the flags.
+            Err(libc::EEXIST) if caller.is_some() => {
+                let mut last = lock(&repeated);
+                *last = caller.filter(|caller| last.as_ref() != Some(caller));
+                done(Err(if last.is_some() {
+                    libc::ESTALE
+                } else {
+                    libc::EEXIST
+                }));
+            }
+            Err(errno) => done(Err(errno)),
+        });
+    }
+
+    pub(super) fn make(
+        &self,
+        request: &Request,
+        (parent, name): (INodeNo, &OsStr),
+        (kind, mode, target): (Kind, NewMode, Vec<u8>),
+        reply: ReplyEntry,
+    ) {
+        if let Some(part) = self.echo(request, parent, name) {
+            return self.answer_echo(reply, part.made, 0);
+        }
+        let ids = self.ids;
+        self.name(
+            (request, self.place(parent, name), kind == Kind::File),
+            move |replica, place| replica.create(place, (kind, mode), &target, clock::now()),
+            move |result| answer_entry(reply, result.map(Some), ids, FOREVER),
+        );
+    }
+
+    pub(super) fn add_link(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        (parent, name): (INodeNo, &OsStr),
+        reply: ReplyEntry,
+    ) {
+        let (id, ids) = (self.node(ino), self.ids);
+        self.name(
+            (request, self.place(parent, name), false),
+            move |replica, place| replica.link(id, place, clock::now()),
+            move |result| answer_entry(reply, result.map(Some), ids, FOREVER),
+        );
+    }
+
+    pub(super) fn remove(
+        &self,
+        request: &Request,
+        (parent, name): (INodeNo, &OsStr),
+        is_directory: bool,
+        reply: ReplyEmpty,
+    ) {
+        if self.echo(request, parent, name).is_some() {
+            return reply.ok();
+        }
+        let place = self.place(parent, name);
+        self.change(reply, move |replica, now| {
+            replica.remove(&place.clone()?, is_directory, now)
+        });
+    }
+
+    pub(super) fn move_name(
+        &self,
+        request: &Request,
+        [from, to]: [(INodeNo, &OsStr); 2],
+        flags: u32,
+        reply: ReplyEmpty,
+    ) {
+        if self.echo(request, from.0, from.1).is_some() {
+            return reply.ok();
+        }
+        let from = self.place(from.0, from.1);
+        self.name(
+            (request, self.place(to.0, to.1), flags == 0),
+            move |replica, to| replica.rename(&from.clone()?, to, flags, clock::now()),
+            |result| answer_empty(reply, result),
+        );
+    }
+}

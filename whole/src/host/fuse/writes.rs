@@ -1,0 +1,49 @@
+//! The kernel's write requests. Each goes on to [`Files::write`](crate::host::files::Files::write).
+
+use std::sync::Arc;
+
+use fuser::{OpenFlags, ReplyWrite, WriteFlags};
+use replica::{NodeId, Refusal, Write};
+
+use super::{Server, errno};
+use crate::shared::{clock, threads};
+
+fn answer_write(reply: ReplyWrite, write: Write, result: Result<(), Refusal>) {
+    match result {
+        Ok(()) => reply.written(write.bytes as u32),
+        Err(refusal) => reply.error(errno(refusal)),
+    }
+}
+
+impl Server {
+    pub(super) fn take_write(
+        &self,
+        id: NodeId,
+        offset: u64,
+        data: &[u8],
+        (how, flags): (WriteFlags, OpenFlags),
+        reply: ReplyWrite,
+    ) {
+        let is_of_mapping = how.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let is_append = flags.0 & libc::O_APPEND != 0 && !is_of_mapping;
+        let write = Write {
+            offset: (!is_append).then_some(offset),
+            bytes: data.len() as u64,
+            is_of_mapping,
+        };
+        if how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) {
+            // The write is refused for the same reason.
+            let _ = self.at_once(|replica| replica.drop_privileges(id, clock::now()));
+        }
+        match self.files.write(id, write, data) {
+            Err(Refusal::Await(seq)) => {
+                let (files, data) = (Arc::clone(&self.files), data.to_vec());
+                // Without a thread the reply is dropped, which fails the call.
+                let _ = threads::spawn("write", move || {
+                    answer_write(reply, write, files.write_after(seq, id, write, &data))
+                });
+            }
+            written => answer_write(reply, write, written),
+        }
+    }
+}

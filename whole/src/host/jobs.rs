@@ -1,0 +1,416 @@
+//! Carries out home's orders in their order. Before a job starts or gets input, the kernel forgets what home has changed.
+
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::sync::{Arc, mpsc};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use anyhow::Context;
+use foldhash::HashMap;
+use nix::time::ClockId;
+use replica::{Effect, Mount, NodeId, Replica, Seq, Time};
+use sys::thread::lock;
+
+use super::Services;
+use super::container::init::{FromInit, ToInit};
+use super::container::leader::Report;
+use super::container::{Container, fetch};
+use super::files::Files;
+use super::files::shared_memory::{Layers, Pass};
+use crate::shared::job::{Channel, Exit, FILES_MAX, Spec, Task};
+use crate::shared::saved::Purpose;
+use crate::shared::sockets::News;
+use crate::shared::stream::{self, End, Side, Stream};
+use crate::shared::view::SHARED_MEMORY;
+use crate::shared::wire::{Answer, Ending, Flow, JobId, StreamId, Ticket, ToHome};
+use crate::shared::{clock, local, threads};
+
+/// How long the end of the container waits for the last bytes of its connections.
+const LAST_BYTES_WITHIN: Duration = Duration::from_secs(10);
+
+pub(super) enum Order {
+    Invalidate,
+    /// Watchers are to hear of these.
+    Echo(Vec<replica::event::Event>),
+    Mount(Vec<Mount>),
+    /// With home's time.
+    Start(JobId, Box<Spec>, Time),
+    Stream(StreamId, Flow),
+    Answer(Ticket, Answer),
+    Network(News),
+    /// No process is left of the jobs up to this one.
+    Empty(JobId),
+    Save,
+    List,
+    End,
+}
+
+pub(super) struct Jobs {
+    container: Container,
+    files: Arc<Files>,
+    services: Arc<Services>,
+    streams: HashMap<StreamId, Arc<Stream>>,
+    /// The thread of each job that home has not been told the end of.
+    watchers: Vec<JoinHandle<()>>,
+    /// The last job that home has sent, and the last that the init has got.
+    received: JobId,
+    started: JobId,
+    /// The id of home's mount at `/dev/shm`.
+    shared_memory: Option<u64>,
+    /// Why the container lacks some of home's mounts.
+    unmounted: Option<anyhow::Error>,
+}
+
+struct HostSide {
+    services: Arc<Services>,
+    channel: Channel,
+}
+
+impl Side for HostSide {
+    fn send(&self, id: StreamId, flow: Flow) {
+        self.services.files.home.send(&ToHome::Stream(id, flow));
+    }
+
+    fn note_unpassed(&self) {
+        self.services.files.home.send(&ToHome::Unpassed);
+    }
+
+    fn mark(&self) -> Seq {
+        self.services.network.catch_up();
+        self.services.opens.report_before_output();
+        match self.channel {
+            // Progress is shown at once.
+            Channel::Console | Channel::Input => self.services.files.promised(),
+            // No process is woken by it, so there is no hurry.
+            Channel::Log => {
+                self.services.files.mappings.write_back();
+                lock(&self.services.files.state).replica.head()
+            }
+            Channel::Output | Channel::Duplex | Channel::Connection => {
+                self.services.files.barrier()
+            }
+        }
+    }
+
+    fn await_mark(&self, _: Seq) -> bool {
+        true
+    }
+}
+
+impl Jobs {
+    pub(super) fn new(
+        container: Container,
+        services: Arc<Services>,
+        orders: mpsc::Sender<Order>,
+    ) -> io::Result<Jobs> {
+        let (init, keeper) = (container.socket.try_clone()?, Arc::clone(&services.keeper));
+        threads::spawn("from-init", move || {
+            // Sending fails only while this process ends.
+            while let Ok((FromInit::Empty(job), _)) = local::receive(&init) {
+                let _ = orders.send(Order::Empty(job));
+            }
+            keeper.note_end();
+            let _ = orders.send(Order::End);
+        })?;
+        Ok(Jobs {
+            container,
+            files: Arc::clone(&services.files),
+            services,
+            streams: HashMap::default(),
+            watchers: Vec::new(),
+            received: 0,
+            started: 0,
+            shared_memory: None,
+            unmounted: None,
+        })
+    }
+
+    /// Returns when the container has ended, and its changes are at home if that can be reached.
+    pub(super) fn run(mut self, inbox: mpsc::Receiver<Order>) {
+        for order in &inbox {
+            match order {
+                Order::Invalidate => self.invalidate(),
+                Order::Echo(events) => {
+                    self.catch_up();
+                    events
+                        .iter()
+                        .for_each(|event| super::files::watchers::echo(&self.files, event));
+                }
+                Order::Mount(mounts) => {
+                    self.catch_up();
+                    self.unmounted = self.container.arrange(&mounts, &self.files).err();
+                    let replica = &lock(&self.files.state).replica;
+                    let found = mounts
+                        .iter()
+                        .find(|mount| replica.path(mount.node) == Path::new(SHARED_MEMORY));
+                    self.shared_memory =
+                        found.and_then(|mount| Some(replica.attr(mount.node).ok()?.mount));
+                }
+                Order::Start(job, spec, now) => {
+                    self.received = job;
+                    if let Err(error) = self.start(job, &spec, now) {
+                        self.files
+                            .home
+                            .send(&ToHome::Ended(job, Err(format!("{error:#}"))));
+                        if !lock(&self.files.state).is_busy {
+                            self.report_idle();
+                        }
+                    }
+                }
+                Order::Stream(id, flow) => {
+                    if matches!(flow, Flow::Data { .. } | Flow::End { .. }) {
+                        self.catch_up();
+                    }
+                    let stream = self.streams.get(&id).cloned();
+                    stream
+                        .or_else(|| self.services.network.connections.get(id))
+                        .map(|stream| stream.receive(id, flow));
+                }
+                Order::Answer(ticket, answer) => {
+                    self.catch_up();
+                    self.services.questions.answer(ticket, answer);
+                }
+                Order::Network(news) => {
+                    self.catch_up();
+                    self.services.network.hear(news);
+                }
+                Order::Empty(job) if job == self.started => self.report_idle(),
+                Order::Empty(_) => {}
+                Order::Save => _ = self.services.saver.save(),
+                Order::List => {
+                    let (home, processes) = (
+                        Arc::clone(&self.files.home),
+                        Arc::clone(&self.services.processes),
+                    );
+                    // Without a thread home's question times out.
+                    let _ = threads::spawn("list", move || {
+                        home.send(&ToHome::Processes(processes.list()))
+                    });
+                }
+                Order::End => break,
+            }
+        }
+        self.services.keeper.kill();
+        self.services.keeper.await_killed();
+        self.container.end();
+        // A job's end names its incomplete files, so it has to reach home before the container's end does.
+        (self.watchers.drain(..)).for_each(|watcher| _ = watcher.join());
+        let after = self.services.conclude();
+        self.files.await_home(|_| after);
+        // After a conflict home wants a file again.
+        self.files.await_home(|replica| replica.last_refresh());
+        self.files.await_home(Replica::settle_spools);
+        let connections = self.services.network.connections.all();
+        let services = Arc::clone(&self.services);
+        // Credits for the connections keep coming, and the last jobs are concluded at home.
+        let pass_on = move || {
+            for order in inbox {
+                match order {
+                    Order::Stream(id, flow) => {
+                        _ = (services.network.connections.get(id)).map(|it| it.receive(id, flow))
+                    }
+                    Order::Save => _ = services.saver.save(),
+                    _ => {}
+                }
+            }
+        };
+        if !lock(&self.files.state).is_lost && threads::spawn("credits", pass_on).is_ok() {
+            stream::await_last_bytes(&connections, LAST_BYTES_WITHIN);
+        }
+    }
+
+    fn invalidate(&self) {
+        let stale = self.files.stale.invalidate(&self.files.kernel);
+        let state = lock(&self.files.state);
+        let is_shared_memory = |effect: &Effect| {
+            let id = match effect {
+                Effect::StaleName(place) => place.dir,
+                Effect::StaleContent(id) => *id,
+                Effect::StaleAttr(_) | Effect::Unspool(_) => return false,
+            };
+            state
+                .replica
+                .attr(id)
+                .is_ok_and(|attr| Some(attr.mount) == self.shared_memory)
+        };
+        if stale.iter().any(is_shared_memory) {
+            drop(state);
+            self.files.reconcile_shared_memory(Pass::Stamps);
+            self.container.refresh_shared_memory(&self.files);
+        }
+    }
+
+    /// Lets the kernel show all that home has sent.
+    fn catch_up(&self) {
+        self.files.await_home(|replica| replica.last_refresh());
+        self.invalidate();
+    }
+
+    fn report_idle(&mut self) {
+        self.files.with(|state| state.is_busy = false);
+        self.files.watchers.clear();
+        self.streams.retain(|_, stream| !stream.has_ended());
+        let connections = self.services.network.connections.all();
+        connections.iter().for_each(|stream| stream.hang_up());
+        let (jobs, after) = (self.received, self.services.conclude());
+        if lock(&self.files.shared_memory)
+            .as_mut()
+            .is_some_and(Layers::clear)
+        {
+            self.container.refresh_shared_memory(&self.files);
+        }
+        self.files.home.send(&ToHome::Idle { jobs, after });
+        let services = Arc::clone(&self.services);
+        // Without the thread the memory stays in use, and the changes are saved only at the container's end.
+        let _ = threads::spawn("idle", move || {
+            services.files.chunks.flush();
+            services.saver.secure(after);
+        });
+    }
+
+    fn start(&mut self, job: JobId, spec: &Spec, now: Time) -> anyhow::Result<()> {
+        self.catch_up();
+        if let Some(error) = &self.unmounted {
+            anyhow::bail!(
+                "give the container home's mounts: {error:#}; `mosctl containers --end` starts afresh"
+            );
+        }
+        let is_lone = self
+            .files
+            .with(|state| (state.jobs == 0).then(|| state.replica.adopt()))
+            .is_some();
+        self.services.saver.note_job(spec, is_lone);
+        self.invalidate();
+        clock::await_time(ClockId::CLOCK_REALTIME, now)
+            .map_err(|seconds| anyhow::anyhow!(clock::complaint(-seconds)))?;
+        let (socket, of_leader) = UnixStream::pair()?;
+        let channels = spec
+            .streams()
+            .map(|channel| Ok((channel, stream::ends(channel)?)))
+            .collect::<io::Result<Vec<_>>>()
+            .context("make the job's pipes")?;
+        self.streams.retain(|_, stream| !stream.has_ended());
+        let (mut streams, mut of_job) = (Vec::new(), Vec::new());
+        for (index, (channel, (ours, theirs))) in (0..).zip(channels) {
+            let id = StreamId::Inherited(job, index);
+            let side = HostSide {
+                services: Arc::clone(&self.services),
+                channel,
+            };
+            let stream = Stream::start(id, ours, (channel, End::StandIn), Arc::new(side))
+                .context("start a thread")?;
+            self.streams.insert(id, Arc::clone(&stream));
+            if channel == Channel::Log {
+                self.services.output_locks.add(&theirs, id, &stream)?;
+            }
+            streams.push(stream);
+            of_job.push(theirs);
+        }
+        let (services, waits, spec) =
+            (Arc::clone(&self.services), self.files.waits(), spec.clone());
+        local::send(
+            &self.container.socket,
+            &ToInit::Lead(
+                job,
+                spec.terminals.clone(),
+                spec.terminal.and_then(|terminal| terminal.number),
+                spec.interpreters.clone(),
+            ),
+            &[of_leader.as_fd()],
+        )
+        .context("tell the container's init")?;
+        self.started = job;
+        self.files
+            .with(|state| (state.jobs, state.is_busy) = (state.jobs + 1, true));
+        self.files.upload_due.notify_one();
+        let watch = move || {
+            let report = follow(&services, &socket, spec, of_job);
+            conclude(&services, job, report, &streams, waits);
+        };
+        let watcher = threads::spawn_joinable("job", watch)
+            .inspect_err(|_| self.files.with(|state| state.jobs -= 1))
+            .context("start a thread")?;
+        self.watchers.retain(|watcher| !watcher.is_finished());
+        self.watchers.push(watcher);
+        Ok(())
+    }
+}
+
+/// Gives a leader its job, and waits for the end. Returns that, and the files that the job was writing if it has been killed.
+fn follow(
+    services: &Services,
+    leader: &UnixStream,
+    spec: Spec,
+    streams: Vec<OwnedFd>,
+) -> (Result<Exit, String>, Vec<NodeId>) {
+    let (keeper, saver, task) = (&services.keeper, &services.saver, spec.task);
+    let mut saved = saver.shelf.take(Purpose::Cleanup);
+    let mut are_more_to_come = false;
+    if task != Task::Command {
+        are_more_to_come = services.siblings.check(leader);
+        saver.save();
+        saved.extend(saver.shelf.take(Purpose::Cleanup));
+        saved.splice(..0, saver.shelf.take(Purpose::Changes));
+        (saved.iter()).for_each(|saved| saver.note_fetch(&saved.file));
+    }
+    saved.truncate(FILES_MAX);
+    let files = streams.iter().map(AsFd::as_fd);
+    let files = Vec::from_iter(files.chain(saved.iter().map(|saved| saved.file.as_fd())));
+    // If it fails, the leader's report says why.
+    let _ = local::send(leader, &(&spec, are_more_to_come), &files);
+    drop((spec, streams));
+    let mut incomplete = Vec::new();
+    let exit = loop {
+        match local::receive(leader) {
+            Ok((Report::Abandoned(group), _)) => {
+                incomplete = keeper.being_written(Some(group));
+                // The next receive finds the leader's end.
+                let _ = local::send(leader, &(), &[]);
+            }
+            Ok((Report::Ended(exit), _)) if !keeper.is_killing() => break exit,
+            // The job has been hung up on, or its leader has been killed.
+            _ => {
+                let exit = Exit {
+                    status: libc::SIGKILL,
+                    ..Exit::default()
+                };
+                return (Ok(exit), keeper.date_back_after_kill());
+            }
+        }
+    };
+    keeper.date_back(&incomplete);
+    if task != Task::Command || !saved.is_empty() {
+        services.files.await_home(|replica| replica.barrier());
+        let is_done = |exit: &Exit| task == Task::Command || fetch::is_done(exit.status);
+        saver.retire(saved, exit.as_ref().is_ok_and(is_done));
+    }
+    (exit, incomplete)
+}
+
+/// Tells home that a job has ended. `before`: the [waits](Files::waits) at its start.
+fn conclude(
+    services: &Services,
+    job: JobId,
+    (report, incomplete): (Result<Exit, String>, Vec<NodeId>),
+    streams: &[Arc<Stream>],
+    before: (Duration, u64),
+) {
+    let files = &services.files;
+    files.with(|state| state.jobs = state.jobs.saturating_sub(1));
+    files.upload_due.notify_one();
+    let after = services.conclude();
+    streams.iter().for_each(|stream| stream.conclude());
+    let (waited, misses) = files.waits();
+    let ending = report.map(|exit| Ending {
+        exit,
+        after,
+        now: clock::now(),
+        waited: waited - before.0,
+        misses: misses - before.1,
+        incomplete,
+    });
+    files.home.send(&ToHome::Ended(job, ending));
+}

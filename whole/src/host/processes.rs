@@ -1,0 +1,237 @@
+//! The container's processes, as its `/proc` shows them.
+
+use std::fs::{self, File};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use foldhash::{HashMap, HashSet};
+use node::api::job::{PROCESSES_MAX, TEXT_BYTES_MAX};
+use replica::NodeId;
+use rustix::fs::{AtFlags, CWD, StatxFlags};
+use sys::proc_text;
+use sys::proc_text::stat::{Field, Stat};
+
+use super::files::Files;
+use crate::shared::threads;
+use crate::shared::wire::Process;
+
+/// The unit of times in `/proc`, on x86-64.
+const TICK: Duration = Duration::from_millis(10);
+/// How long the mappings are waited for. A process that waits for the replica can keep them from being read.
+const MAPPINGS_WITHIN: Duration = Duration::from_secs(1);
+
+pub(super) struct Processes {
+    proc: File,
+    files: Arc<Files>,
+    /// Whether a thread has been reading mappings for too long.
+    is_stuck: AtomicBool,
+}
+
+/// The inode numbers of the replica's regular files that processes have open.
+#[derive(Default)]
+pub(super) struct OpenFiles {
+    pub(super) all: HashSet<u64>,
+    pub(super) written: HashSet<u64>,
+    /// Whether the files that are only mapped are among them.
+    pub(super) is_complete: bool,
+}
+
+impl OpenFiles {
+    fn add(&mut self, ino: u64, is_written: bool) {
+        self.all.insert(ino);
+        self.written.extend(is_written.then_some(ino));
+    }
+}
+
+/// Returns device and inode number of a line of proc_pid_maps(5), and whether writes reach the file.
+fn mapped_file(line: &str) -> Option<(u64, u64, bool)> {
+    let mut fields = line.split_ascii_whitespace();
+    let (access, device) = (fields.nth(1)?, fields.nth(1)?);
+    let ino = fields.next()?.parse().ok().filter(|ino| *ino > 0)?;
+    let [major, minor] =
+        <[_; 2]>::from(device.split_once(':')?).map(|part| u32::from_str_radix(part, 16).ok());
+    Some((
+        rustix::fs::makedev(major?, minor?),
+        ino,
+        access.contains('w') && access.ends_with('s'),
+    ))
+}
+
+/// Whether a descriptor has any of these `permissions`. Its `link` in `/proc` shows them.
+fn permits(link: &fs::DirEntry, permissions: u32) -> bool {
+    link.metadata()
+        .is_ok_and(|meta| meta.mode() & permissions != 0)
+}
+
+impl Processes {
+    pub(super) fn new(proc: File, files: &Arc<Files>) -> Processes {
+        Processes {
+            proc,
+            files: Arc::clone(files),
+            is_stuck: false.into(),
+        }
+    }
+
+    /// Returns the directory of each process but the init.
+    fn directories(&self) -> impl Iterator<Item = (i32, String)> {
+        let proc = format!("/proc/self/fd/{}", self.proc.as_raw_fd());
+        let pids = proc_text::numbers_in(proc.clone()).into_iter().flatten();
+        pids.filter(|pid| *pid > 1)
+            .map(move |pid| (pid, format!("{proc}/{pid}")))
+    }
+
+    /// Whether a process or a thread has this id.
+    pub(super) fn has(&self, pid: i32) -> bool {
+        rustix::fs::statat(&self.proc, pid.to_string(), AtFlags::empty()).is_ok()
+    }
+
+    /// Returns the directories of one process `group`, or of all.
+    fn directories_of(&self, group: Option<i32>) -> impl Iterator<Item = String> {
+        let group_of = |directory: &str| {
+            let text = proc_text::read(format!("{directory}/stat")).ok()?;
+            Stat::of(&text).get(Field::Group)
+        };
+        let all = self.directories().map(|(_, directory)| directory);
+        all.filter(move |directory| group.is_none() || group_of(directory) == group)
+    }
+
+    /// Returns the files that have descriptors, in all processes or in one `group`. It sends the replica no request.
+    pub(super) fn descriptors(&self, group: Option<i32>) -> OpenFiles {
+        let mut open = OpenFiles::default();
+        (self.links(group, libc::S_IFREG))
+            .for_each(|(link, ino)| open.add(ino, permits(&link, libc::S_IWUSR)));
+        open
+    }
+
+    /// Returns the links in `/proc` to the replica's files of one `kind`, each with its inode number.
+    fn links(&self, group: Option<i32>, kind: u32) -> impl Iterator<Item = (fs::DirEntry, u64)> {
+        let devices = self.files.kernel.devices();
+        let tables = self
+            .directories_of(group)
+            .filter_map(|directory| fs::read_dir(directory + "/fd").ok());
+        tables.flatten().flatten().filter_map(move |link| {
+            let wanted = StatxFlags::TYPE | StatxFlags::INO;
+            let file =
+                rustix::fs::statx(CWD, link.path(), AtFlags::STATX_DONT_SYNC, wanted).ok()?;
+            let is_wanted = u32::from(file.stx_mode) & libc::S_IFMT == kind
+                && devices.contains(&rustix::fs::makedev(file.stx_dev_major, file.stx_dev_minor));
+            is_wanted.then_some((link, file.stx_ino))
+        })
+    }
+
+    /// Returns the named pipes that have descriptors, each with whether one of those reads.
+    pub(super) fn fifos(&self) -> HashMap<NodeId, bool> {
+        let mut found = HashMap::default();
+        for (link, _) in self.links(None, libc::S_IFIFO) {
+            let fifo = super::container::mounts::locate(link.path())
+                .and_then(|file| self.files.kernel.identify(file.into()));
+            if let Ok(Some(fifo)) = fifo
+                && permits(&link, libc::S_IRUSR | libc::S_IWUSR)
+            {
+                *found.entry(fifo.id).or_default() |= permits(&link, libc::S_IRUSR);
+            }
+        }
+        found
+    }
+
+    /// Returns the line of proc_pid_syscall(5) for a thread.
+    pub(super) fn call(&self, thread: i32) -> Option<String> {
+        let line = proc_text::read(format!(
+            "/proc/self/fd/{}/{thread}/syscall",
+            self.proc.as_raw_fd()
+        ));
+        Some(line.ok()?.trim_end().to_owned())
+    }
+
+    /// The same with the files that are mapped.
+    pub(super) fn open_files(self: &Arc<Self>, group: Option<i32>) -> OpenFiles {
+        // In this order, because a program maps a file before it closes it.
+        let mut open = self.descriptors(group);
+        let (own, (sender, mapped)) = (Arc::clone(self), mpsc::channel());
+        let read = move || {
+            let (devices, mut found) = (own.files.kernel.devices(), HashSet::default());
+            for directory in own.directories_of(group) {
+                let text = proc_text::bytes(directory + "/maps").unwrap_or_default();
+                let text = String::from_utf8_lossy(&text);
+                found.extend(
+                    text.lines()
+                        .filter_map(mapped_file)
+                        .filter(|(device, ..)| devices.contains(device)),
+                );
+            }
+            // Nobody may wait any more.
+            let _ = sender.send(found);
+            own.is_stuck.store(false, SeqCst);
+        };
+        if !self.is_stuck.load(SeqCst) && threads::spawn("mappings", read).is_ok() {
+            let mapped = mapped.recv_timeout(MAPPINGS_WITHIN).or_else(|_| {
+                self.is_stuck.store(true, SeqCst);
+                mapped
+                    .try_recv()
+                    .inspect(|_| self.is_stuck.store(false, SeqCst))
+            });
+            open.is_complete = mapped.is_ok();
+            mapped
+                .into_iter()
+                .flatten()
+                .for_each(|(_, ino, is_written)| open.add(ino, is_written));
+        }
+        open
+    }
+
+    /// Whether the init has begun to exit, which kills all others.
+    pub(super) fn are_dying(&self) -> bool {
+        const PF_EXITING: u64 = 4;
+        let text = proc_text::read(format!("/proc/self/fd/{}/1/stat", self.proc.as_raw_fd()));
+        let flags = Stat::of(&text.unwrap_or_default()).get::<u64>(Field::Flags);
+        flags.is_none_or(|flags| flags & PF_EXITING != 0)
+    }
+
+    /// Describes the jobs' processes. Reading their arguments can wait for the replica.
+    pub(super) fn list(&self) -> Vec<Process> {
+        let uptime = nix::time::ClockId::CLOCK_BOOTTIME
+            .now()
+            .map(Duration::from)
+            .unwrap_or_default();
+        let describe = |(pid, directory): (i32, String)| {
+            let text = proc_text::read(format!("{directory}/stat")).ok()?;
+            let stat = Stat::of(&text);
+            let name = stat
+                .name()
+                .filter(|name| *name != "homenode-leader")?
+                .to_owned();
+            let words = proc_text::bytes(format!("{directory}/cmdline")).ok()?;
+            let words = String::from_utf8_lossy(&words[..words.len().min(TEXT_BYTES_MAX)])
+                .replace('\0', " ");
+            let time = |field| {
+                Some(Duration::from_millis(
+                    stat.get::<u64>(field)? * TICK.as_millis() as u64,
+                ))
+            };
+            Some(Process {
+                pid,
+                parent: stat.get(Field::Parent)?,
+                command: if words.is_empty() {
+                    format!("[{name}]")
+                } else {
+                    words.trim_end().to_owned()
+                },
+                name,
+                state: stat.get(Field::State)?,
+                began: stat.get(Field::StartTicks)?,
+                age: uptime.saturating_sub(time(Field::StartTicks)?),
+                cpu: time(Field::UserTicks)? + time(Field::SystemTicks)?,
+                memory_bytes: stat.get::<u64>(Field::ResidentPages)? * sys::PAGE_BYTES,
+                threads: stat.get(Field::Threads)?,
+                nice: stat.get(Field::Nice)?,
+            })
+        };
+        self.directories()
+            .filter_map(describe)
+            .take(PROCESSES_MAX)
+            .collect()
+    }
+}

@@ -1,0 +1,55 @@
+//! What more than one of the three programs needs. No module imports one that is listed after it.
+//!
+//! | layer | module | holds |
+//! |---|---|---|
+//! | basics | `threads` | starting threads, and waiting in them |
+//! | | `clock` | the wall clock, and its difference between machines |
+//! | | `encoding` | messages as bytes |
+//! | | `record` | record locks |
+//! | | `entries` | kinds of files, and the names of conflicts |
+//! | | `view` | a process's view of the file systems |
+//! | | `interpreters` | the rules of binfmt_misc |
+//! | jobs | `console` | signals and the terminal, between mosexec and the leader |
+//! | | `pty` | a pseudoterminal that stands for a distant one |
+//! | | `job` | a job, and how it has ended |
+//! | | `setup` | what a deputy is started with |
+//! | after a failure | `untold` | messages that wait for a mosexec |
+//! | | `journal` | the files that are incomplete |
+//! | | `saved` | changes that did not reach home |
+//! | transport | `local` | messages between processes of one machine |
+//! | | `outbox` | the sending half of a control lane |
+//! | | `flow` | the messages of a stream |
+//! | | `stream` | relays an open file |
+//! | | `sockets` | the messages about sockets |
+//! | protocols | `wire` | between the deputy and the host |
+//! | | `requests` | between mosexec and the deputy |
+
+pub(crate) mod clock;
+pub(crate) mod console;
+pub(crate) mod encoding;
+pub(crate) mod entries;
+pub(crate) mod flow;
+pub(crate) mod interpreters;
+pub(crate) mod job;
+pub(crate) mod journal;
+pub(crate) mod local;
+pub(crate) mod outbox;
+pub(crate) mod pty;
+pub(crate) mod record;
+pub(crate) mod requests;
+pub(crate) mod saved;
+pub(crate) mod setup;
+pub(crate) mod sockets;
+pub(crate) mod stream;
+pub(crate) mod threads;
+pub(crate) mod untold;
+pub(crate) mod view;
+pub mod wire;
+
+/// A directory with more subdirectories is a collection of unrelated things, such as packages. Prefetching does not pass through it.
+pub(crate) const SUBDIRECTORIES_MAX: usize = 48;
+
+/// Returns a path that leads to an open file, for calls that take no descriptor.
+pub(crate) fn by_proc(fd: &impl std::os::fd::AsRawFd) -> std::path::PathBuf {
+    format!("/proc/self/fd/{}", fd.as_raw_fd()).into()
+}

@@ -1,0 +1,147 @@
+//! A job as mosexec describes it, and how it has ended.
+#![expect(
+    missing_docs,
+    reason = "public only for the tests' hostile host and fuzzer"
+)]
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use sys::terminal::{Modes, Size};
+
+/// Most bytes of a job's command line and environment.
+pub(crate) const WORD_BYTES_MAX: usize = 2 << 20;
+/// Most open files that a job inherits.
+pub(crate) const FILES_MAX: usize = 1024;
+
+/// The exit status if Homenode itself fails, as of env(1).
+pub(crate) const FAILED: i32 = 125;
+/// The exit status instead of 0 if home has not taken all changes: `EX_IOERR` of sysexits(3).
+pub(crate) const NOT_WRITTEN: i32 = 74;
+
+/// What a job does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Task {
+    /// It runs its command.
+    Command,
+    /// It makes the changes of earlier jobs that did not reach home.
+    Fetch,
+    /// It drops those.
+    Discard,
+}
+
+/// All that the command inherits.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Spec {
+    pub task: Task,
+    /// What the user calls the host.
+    pub host: String,
+    pub is_confined: bool,
+    pub command: Vec<OsString>,
+    pub environment: Vec<(OsString, OsString)>,
+    pub directory: OsString,
+    pub umask: u32,
+    /// Soft and hard limits, by the numbers of getrlimit(2).
+    pub limits: Vec<(u64, u64)>,
+    pub nice: i32,
+    /// Sets of signals, as in [`sys::signal_sets`].
+    pub blocked: u64,
+    pub ignored: u64,
+    pub files: Vec<Inherited>,
+    pub terminal: Option<Terminal>,
+    /// The numbers of the user's pseudoterminals at home.
+    pub terminals: Vec<u32>,
+    /// Home's rules of binfmt_misc, if a mount shows them.
+    pub interpreters: Option<crate::shared::interpreters::Rules>,
+    /// The option `-j`, and its number.
+    pub jobs: Option<Option<u32>>,
+}
+
+impl Spec {
+    /// Returns the value of an environment variable.
+    pub(crate) fn variable(&self, name: &str) -> Option<&OsString> {
+        self.environment
+            .iter()
+            .find(|(other, _)| other == name)
+            .map(|(_, value)| value)
+    }
+
+    /// Returns the directories for temporary files.
+    pub(crate) fn temporary_directories(&self) -> impl Iterator<Item = PathBuf> {
+        self.variable("TMPDIR")
+            .map(PathBuf::from)
+            .into_iter()
+            .chain(["/tmp".into()])
+    }
+
+    /// Returns the job's streams, the console first.
+    pub(crate) fn streams(&self) -> impl Iterator<Item = Channel> {
+        let of_files = self.files.iter().filter_map(|file| match file.source {
+            Source::Stream(channel) => Some(channel),
+            _ => None,
+        });
+        std::iter::once(Channel::Console).chain(of_files)
+    }
+}
+
+/// An open file, and the descriptors that the command has for it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Inherited {
+    pub numbers: Vec<i32>,
+    pub source: Source,
+}
+
+/// How the container gets an open file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Source {
+    /// It is the job's pseudoterminal.
+    Terminal,
+    /// It is opened again. Home's file gets the offset at which the job leaves it.
+    Path {
+        path: OsString,
+        flags: i32,
+        offset: u64,
+    },
+    /// Its bytes are relayed.
+    Stream(Channel),
+}
+
+/// The kinds of relayed streams.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Channel {
+    /// Carries the [messages](crate::shared::console) between mosexec and the job's leader.
+    Console,
+    /// The job reads a pipe.
+    Input,
+    /// It writes a pipe, which somebody at home reads.
+    Output,
+    /// It writes a pipe, whose bytes go to a regular file.
+    Log,
+    /// It has a socket.
+    Duplex,
+    /// It has made or accepted a connection.
+    Connection,
+}
+
+/// The terminal of mosexec.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Terminal {
+    pub modes: Modes,
+    pub size: Size,
+    pub is_controlling: bool,
+    /// Its number in `/dev/pts`.
+    pub number: Option<u32>,
+}
+
+/// The end of a job's first process.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Exit {
+    /// As of waitpid(2).
+    pub status: i32,
+    /// Of the processes that have been waited for.
+    pub cpu: Duration,
+    /// The offset of each file that is opened again by its path.
+    pub offsets: Vec<Option<u64>>,
+}

@@ -1,0 +1,96 @@
+//! The sending half of a control lane. Messages that are queued while a frame is under way share the next one.
+
+use std::collections::VecDeque;
+use std::marker::PhantomData;
+use std::sync::{Arc, Condvar, Mutex};
+
+use protocol::{Kind, Sender};
+use serde::Serialize;
+use sys::thread::lock;
+
+use crate::shared::{encoding, threads};
+
+/// The size up to which a frame is filled.
+const FRAME_BYTES: usize = 256 << 10;
+
+/// Takes messages of type `T` without blocking.
+pub(crate) struct Outbox<T> {
+    queue: Mutex<Queue>,
+    filled: Condvar,
+    drained: Condvar,
+    messages: PhantomData<fn(T)>,
+}
+
+#[derive(Default)]
+struct Queue {
+    frames: VecDeque<Vec<u8>>,
+    /// Of those frames, and of the one that is being sent.
+    bytes: usize,
+    is_lost: bool,
+}
+
+impl<T: Serialize + 'static> Outbox<T> {
+    /// Starts the thread that sends.
+    pub(crate) fn start(sender: Sender) -> std::io::Result<Arc<Outbox<T>>> {
+        let outbox = Arc::new(Outbox {
+            queue: Mutex::default(),
+            filled: Condvar::new(),
+            drained: Condvar::new(),
+            messages: PhantomData,
+        });
+        let own = Arc::clone(&outbox);
+        threads::spawn("outbox", move || own.run(sender))?;
+        Ok(outbox)
+    }
+
+    /// Queues a message. The lane's receiver finds out if the lane is lost.
+    pub(crate) fn send(&self, message: &T) {
+        let mut encoded = Vec::new();
+        encoding::encode(message, &mut encoded);
+        let mut queue = lock(&self.queue);
+        if queue.is_lost {
+            return;
+        }
+        queue.bytes += encoded.len();
+        match queue
+            .frames
+            .back_mut()
+            .filter(|frame| frame.len() + encoded.len() <= FRAME_BYTES)
+        {
+            Some(frame) => frame.append(&mut encoded),
+            None => queue.frames.push_back(encoded),
+        }
+        drop(queue);
+        self.filled.notify_one();
+    }
+
+    /// Returns the bytes that wait.
+    pub(crate) fn queued_bytes(&self) -> usize {
+        lock(&self.queue).bytes
+    }
+
+    /// Waits until at most so many `bytes` wait.
+    pub(crate) fn drain_to(&self, bytes: usize) {
+        drop(threads::wait(&self.drained, &self.queue, |queue| {
+            queue.bytes <= bytes || queue.is_lost
+        }));
+    }
+
+    fn run(&self, mut sender: Sender) {
+        loop {
+            let frame = threads::wait(&self.filled, &self.queue, |queue| !queue.frames.is_empty())
+                .frames
+                .pop_front()
+                .unwrap_or_default();
+            sender.begin().extend_from_slice(&frame);
+            let sent = sender.send_packed(Kind::Whole, 0);
+            let mut queue = lock(&self.queue);
+            queue.bytes -= frame.len();
+            queue.is_lost = sent.is_err();
+            self.drained.notify_all();
+            if queue.is_lost {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! What home and a container say to each other. A frame holds any number of messages.
+//!
+//! There are two lanes. The log has one for itself, so that an upload does not hold up requests.
+#![expect(
+    missing_docs,
+    reason = "public only for the tests' hostile host and fuzzer"
+)]
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use replica::{Change, Found, Lock, NodeId, Request, Seq, Time, Update};
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+pub use crate::shared::encoding::{decode, encode, receive};
+pub use crate::shared::flow::{Closing, Flow, JobId, Passed, StreamId, Ticket};
+pub use crate::shared::job::{Exit, Spec};
+pub use crate::shared::record::Record;
+pub use crate::shared::saved::Summary;
+pub use crate::shared::sockets::{Binding, Endpoint, Kind, News, Notice, Twin};
+
+/// Changes with any of these messages.
+pub const VERSION: u16 = 5;
+/// The numbers in the first frame of each lane.
+pub const CONTROL_LANE: u64 = 1;
+pub const LOG_LANE: u64 = 2;
+
+/// What a call in the container needs of home.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Question {
+    /// Raises a lock, without waiting.
+    Lock(NodeId, Lock),
+    TestLock(NodeId, Record),
+    /// Does flock(2) on the regular file of an output, without waiting. `EINPROGRESS`: home has not
+    /// written all its bytes yet.
+    LockOutput(StreamId, replica::Level),
+    /// kill(2) with the signal 0.
+    Lives(i32),
+    /// Opens a named pipe when home has applied the log up to `after`. The answer comes when a process at home has the
+    /// other end, and the stream follows it.
+    OpenFifo {
+        node: NodeId,
+        reads: bool,
+        after: Seq,
+    },
+    Bind(Twin, Binding),
+    Listen(Twin),
+    /// The connection is made with the socket of the `twin`, if there is one. Its stream follows the answer.
+    Connect {
+        kind: Kind,
+        to: Endpoint,
+        twin: Option<Twin>,
+    },
+}
+
+/// The lock that [`Question::TestLock`] has found, or an errno.
+pub type Answer = Result<Option<Record>, i32>;
+
+/// A part of one of home's files.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Chunk {
+    pub data: ByteBuf,
+    /// Whether it may get a name on the host's disk: its file is not private, and its version vouches for it.
+    pub may_be_kept: bool,
+}
+
+/// Home's first message.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Welcome {
+    pub root: Found,
+    /// Files on this device keep their inode numbers.
+    pub device: u64,
+    pub hostname: ByteBuf,
+    /// Tells this home's files from those of others in the host's cache.
+    pub identity: [u8; 32],
+    /// The ids of home's processes, ascending.
+    pub pids: Vec<i32>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum ToHost {
+    Welcome(Box<Welcome>),
+    Update(Update),
+    /// The updates before have answered this request.
+    Answered(Request),
+    /// One more [`Batch`] is applied, and the updates before have all that it has caused.
+    Acknowledged(Seq),
+    /// Answers [`ToHome::Fetch`], with the bytes or an errno.
+    Chunk {
+        node: NodeId,
+        index: u64,
+        chunk: Result<Chunk, i32>,
+    },
+    /// A program is about to read these ranges of a file.
+    Likely(NodeId, Vec<std::ops::Range<u64>>),
+    Start {
+        job: JobId,
+        spec: Box<Spec>,
+        now: Time,
+    },
+    Stream(StreamId, Flow),
+    Answer(Ticket, Answer),
+    Network(News),
+    /// Asks for [`ToHome::Processes`].
+    List,
+    /// Answers [`ToHome::Ping`].
+    Pong,
+    /// Asks for a sign of life.
+    Ping,
+    /// Ends all processes, and the container when their changes are at home.
+    End,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum ToHome {
+    /// The container takes jobs.
+    Ready {
+        now: Time,
+        cores: u32,
+        /// Of the runtime.
+        pid: u32,
+        processor: Vec<String>,
+    },
+    Request(Request),
+    /// `is_awaited`: a call waits for it.
+    Fetch {
+        node: NodeId,
+        is_awaited: bool,
+        index: u64,
+    },
+    /// See [`replica::Replica::take_used`].
+    Used(Vec<NodeId>),
+    /// See [`replica::Replica::note_open`].
+    Open(Vec<NodeId>),
+    Stream(StreamId, Flow),
+    Ask(Ticket, Question),
+    Network(Notice),
+    /// The job's first process has ended, and all that it has written to its streams has been sent.
+    Ended(JobId, Result<Ending, String>),
+    /// No process is left of the first so many `jobs`, and their changes end with entry `after`.
+    Idle {
+        jobs: JobId,
+        after: Seq,
+    },
+    /// The host is about to go down, and wants the container to end as soon as it is idle.
+    Closing,
+    /// The container has ended, and home has applied all its changes.
+    Drained,
+    /// What jobs wait for, if that has changed.
+    Progress(Progress),
+    Processes(Vec<Process>),
+    /// The first of the files whose content waits for the link, each with its entry of the log, and the number of all.
+    Unsent(Vec<(Seq, OsString)>, u64),
+    /// The changes that did not reach home and that the host keeps, and why it could not save the latest. It comes
+    /// before [`Ready`](Self::Ready), after `--fetch`, and answers [`Update::Withdrawn`].
+    Saved {
+        summaries: Vec<Summary>,
+        failure: Option<String>,
+    },
+    /// Lines about changes that the host could not log.
+    Problems(Vec<String>),
+    /// `--confine` has kept a job from changing this file.
+    Denied(NodeId),
+    /// No job has the end of a named pipe any more that [`Question::OpenFifo`] was for. If that is open, it fails.
+    LeaveFifo(NodeId),
+    /// A job has passed descriptors that cannot cross.
+    Unpassed,
+    Ping,
+    /// Answers [`ToHost::Ping`].
+    Pong,
+}
+
+/// The end of a job on the host.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Ending {
+    pub exit: Exit,
+    /// The last entry of its changes.
+    pub after: Seq,
+    pub now: Time,
+    /// The time during which some process has waited for home's files.
+    pub waited: Duration,
+    /// The calls that have had to wait for them.
+    pub misses: u64,
+    /// Files that it was writing when it was killed, with mosexec or with the container.
+    pub incomplete: Vec<NodeId>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// Whether calls have mostly waited for home's files since the last message.
+    pub is_waiting: bool,
+    /// Bytes of content that home does not have yet.
+    pub unsent_bytes: u64,
+}
+
+/// A process in the container.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Process {
+    pub pid: i32,
+    pub parent: i32,
+    pub name: String,
+    pub command: String,
+    pub state: char,
+    /// In clock ticks since the start of the host's kernel.
+    pub began: u64,
+    pub age: Duration,
+    pub cpu: Duration,
+    pub memory_bytes: u64,
+    pub threads: u64,
+    pub nice: i32,
+}
+
+/// The message of the log's lane.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Batch {
+    pub changes: Vec<Change>,
+    pub reached: Seq,
+}
