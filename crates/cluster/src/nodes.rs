@@ -23,7 +23,6 @@ pub struct Offer {
     /// The link from home.
     pub link: Link,
     /// Cores that other jobs of the same home hold there, or have been [granted](crate::grants).
-    #[serde(default)]
     pub neighbours: f32,
 }
 

@@ -76,7 +76,6 @@ pub(crate) struct Who {
     /// Version of the sender.
     pub(crate) version: String,
     /// Address from which the question came.
-    #[serde(default)]
     pub(crate) asked_from: Option<IpAddr>,
     /// Why no guest can run on the sender's machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]

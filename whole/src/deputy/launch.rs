@@ -211,9 +211,7 @@ impl Runtime {
                 self.lanes.push(closer);
                 Ok(*lane)
             }
-            Ok(Event::Lane(..)) => bail!(
-                "its daemon, or this machine's, is of a release without --whole: install this release, and restart mosd"
-            ),
+            Ok(Event::Lane(..)) => bail!("its runtime has opened an unexpected lane"),
             Ok(Event::Ended(Some(why))) => bail!(why),
             _ => bail!(
                 "its runtime has ended, or has been silent for {} s: see `mosctl doctor`",

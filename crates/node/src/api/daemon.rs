@@ -60,7 +60,6 @@ pub enum Request {
         /// is filled in.
         setup: Box<RuntimeSetup>,
         /// Whether the job is confined.
-        #[serde(default)]
         confined: bool,
     },
     /// Asks how many cores a job of this user can use.
@@ -70,7 +69,6 @@ pub enum Request {
         /// Whether the job is confined.
         confined: bool,
         /// The job, if it runs.
-        #[serde(default)]
         asker: Option<Asker>,
     },
     /// A job has chosen nodes for some of its processes, and asks for them.
@@ -147,7 +145,6 @@ pub enum Request {
         /// Name of the node.
         node: String,
         /// Also those of the nodes that have joined through it.
-        #[serde(default)]
         with_admitted: bool,
     },
     /// Leave the cluster, and end.
@@ -215,25 +212,19 @@ pub struct Cores {
     /// Those of each node that takes its guests, by name.
     pub hosts: BTreeMap<String, u32>,
     /// What those nodes and home offer, by name.
-    #[serde(default)]
     pub offers: BTreeMap<String, Offer>,
     /// Names these offers in a [claim](Request::Claim).
-    #[serde(default)]
     pub version: u64,
     /// What earlier jobs have learned, for a [new](Asker::is_new) one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub learned: Vec<Entry>,
     /// What home's configuration allows.
-    #[serde(default)]
     pub terms: Terms,
     /// The ssh hosts that are not among those.
-    #[serde(default)]
     pub logins: Logins,
     /// What each member lacks that cannot run guests, by name.
-    #[serde(default)]
     pub unable: BTreeMap<String, String>,
     /// See [`Status::spares_home`].
-    #[serde(default)]
     pub spares_home: bool,
 }
 
@@ -243,7 +234,6 @@ pub struct Logins {
     /// The hosts that are about to join, and the cores that each has had the last time.
     pub expected: BTreeMap<String, u32>,
     /// Whether some of them wait for [`Request::LogIn`].
-    #[serde(default)]
     pub are_deferred: bool,
     /// How far they are, in words.
     pub progress: Option<String>,
@@ -304,10 +294,8 @@ pub struct Guest {
     /// Nice value on this node.
     pub nice: i32,
     /// Letter of its state, as in proc_pid_stat(5): `R` if it runs.
-    #[serde(default)]
     pub state: Option<char>,
     /// Number of its threads.
-    #[serde(default)]
     pub threads: u64,
 }
 
@@ -382,19 +370,14 @@ pub struct Node {
     /// Nodes whose guests run there; known of this node only.
     pub guests_of: Vec<String>,
     /// The link from this node to there.
-    #[serde(default)]
     pub link: Measurement,
     /// Whether it only runs guests.
-    #[serde(default)]
     pub host_only: bool,
     /// Whether its release signs entries of the list of members.
-    #[serde(default)]
     pub signs: bool,
     /// Name of the node that has admitted it; `None` for a founder, and for nodes that joined under an earlier release.
-    #[serde(default)]
     pub admitted_by: Option<String>,
     /// Whether that node has been revoked since.
-    #[serde(default)]
     pub admitter_revoked: bool,
 }
 
@@ -432,7 +415,6 @@ pub struct Cached {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Event {
     /// Number among the events since the daemon's start.
-    #[serde(default)]
     pub number: u64,
     /// Time of the event, in seconds since 1970.
     pub at: u64,
@@ -463,7 +445,6 @@ pub struct Link {
     /// Version of Homenode there.
     pub version: Option<String>,
     /// Round-trip time and throughput.
-    #[serde(default)]
     pub measured: Measurement,
 }
 

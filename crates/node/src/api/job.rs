@@ -171,15 +171,12 @@ pub struct Listing {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub daemon: Option<String>,
     /// Whether the job is confined.
-    #[serde(default)]
     pub confined: bool,
     /// Whether each of its programs is placed when it starts (`--best`).
-    #[serde(default)]
     pub places: bool,
     /// Restriction of where they run, by the user.
     pub kept: Kept,
     /// The nodes that it names for them (`--nodes`), besides home; `None`: all.
-    #[serde(default)]
     pub nodes: Option<Vec<String>>,
     /// At most [`PROCESSES_MAX`] of them, by pid.
     pub processes: Vec<Process>,
@@ -188,7 +185,6 @@ pub struct Listing {
     /// CPU time in seconds that it took to gather this at home.
     pub cost: f64,
     /// Calls that all of its processes have forwarded, also those that have ended.
-    #[serde(default)]
     pub calls: u64,
     /// Throughput of transfers that are under way, in bytes a second, by the name of their host.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -287,7 +283,6 @@ pub struct Process {
     pub bound: bool,
     /// Seconds that the process still stays after it has come home for a call. `None`: until it
     /// executes another program.
-    #[serde(default)]
     pub rests: Option<f64>,
     /// How it shares memory with processes on other nodes, or why it does not any more; in words.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -296,13 +291,11 @@ pub struct Process {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exposed: Option<String>,
     /// Whether a trial has shown that it is slow apart from the processes that share its memory.
-    #[serde(default)]
     pub tied: bool,
     /// Name of the node to which its job is about to move it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub better: Option<String>,
     /// The cores that it holds, by its job's samples.
-    #[serde(default)]
     pub cores: f64,
     /// CPU time in seconds, at home and where it runs now; that of nodes it has left is not known.
     pub cpu: f64,
@@ -316,16 +309,12 @@ pub struct Process {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic: Option<Traffic>,
     /// Nice value at home.
-    #[serde(default)]
     pub nice: i32,
     /// Letter of its state, as in proc_pid_stat(5): `R` if it runs.
-    #[serde(default)]
     pub state: Option<char>,
     /// Number of its threads.
-    #[serde(default)]
     pub threads: u64,
     /// The name that the process has itself, prctl(2) `PR_SET_NAME`: at most 15 bytes.
-    #[serde(default)]
     pub name: String,
 }
 

@@ -130,12 +130,10 @@ pub struct Hosting {
     /// Its address in the list of members.
     pub listed: Option<IpAddr>,
     /// Where the daemons of all members listen, by name.
-    #[serde(default)]
     pub members: std::collections::BTreeMap<String, SocketAddr>,
     /// Seconds for which guests are kept while home does not answer.
     pub keep_s: u64,
     /// The way to home's daemon, if that is through ssh.
-    #[serde(default)]
     pub tunnel: Option<Tunnel>,
 }
 

@@ -1,7 +1,7 @@
 //! Polls that do not wait, of descriptors that are [idle](Kind::Idle). The runtimes of some languages make one every few milliseconds.
 
 use super::fd_table::FdTable;
-use super::{Answer, Client, Shared};
+use super::{Answer, Shared};
 use crate::messages::{Ask, Kind, Opened};
 
 impl FdTable {
@@ -47,17 +47,5 @@ impl FdTable {
             true => Ok(Answer::Value(-i64::from(libc::EPERM))),
             false => Err(Ask::default()),
         }
-    }
-}
-
-impl Client {
-    /// Takes no descriptor for idle any more: a pipe may get content that home does not see.
-    pub fn forget_idle(&mut self) {
-        let all = self
-            .tables
-            .values_mut()
-            .flat_map(|table| table.descriptions.values_mut());
-        all.filter_map(|of| of.idle.take())
-            .for_each(|id| self.shared.release(id));
     }
 }
