@@ -90,10 +90,18 @@ fn vector(node: NodeId, seq: u64) -> Load {
     }
 }
 
+/// Steps until every window holds `w` vectors when all start with none, for `n` nodes: the
+/// published T = ln(W(N−1)/(N−W))·(N−1)/N. Infinite for `w` ≥ `n`, which no step reaches.
+pub fn steps_to_fill(n: f64, w: f64) -> f64 {
+    if w >= n {
+        return f64::INFINITY;
+    }
+    (w * (n - 1.0) / (n - w)).ln() * (n - 1.0) / n
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cluster::load_gossip::steps_to_fill;
 
     /// Fails if `measured` is off the published figure by more than `tolerance`.
     fn near(what: &str, measured: f64, published: f64, tolerance: f64) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::distributions::Distributions;
 use crate::jobs::JobKey;
 use crate::process::Process;
 use crate::scenario::{Job, Need};

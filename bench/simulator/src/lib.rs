@@ -3,6 +3,7 @@
 pub mod ages;
 pub mod build;
 pub mod check;
+mod distributions;
 mod jobs;
 pub mod measured;
 pub mod members;

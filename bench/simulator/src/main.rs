@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use cluster::load_gossip::{WINDOW_MAX, steps_to_fill};
+use cluster::load_gossip::WINDOW_MAX;
 use simulator::ages;
 use simulator::build::Build;
 use simulator::measured::{Machines, Measured};
@@ -262,7 +262,7 @@ fn compare_ages(args: &Args) {
         let measured = ages::measure(nodes, window, args.seed, settle, 100);
         println!(
             "| {nodes} | {window} | {:.2} | {:.2} | {:.1} | {:.1} |",
-            steps_to_fill(nodes as f64, window as f64),
+            simulator::ages::steps_to_fill(nodes as f64, window as f64),
             measured.to_fill,
             measured.mean,
             measured.oldest

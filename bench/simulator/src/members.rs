@@ -10,6 +10,8 @@ use cluster::load::NodeId;
 use cluster::membership::{Effects, Liveness, Membership, News, Peer, Standing, Timing};
 use cluster::random::Random;
 
+use crate::distributions::Distributions;
+
 /// Delay and loss of messages.
 #[derive(Debug, Clone, Copy)]
 pub struct Network {

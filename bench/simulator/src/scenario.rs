@@ -5,6 +5,7 @@ use std::time::Duration;
 use rand::RngExt;
 
 use crate::build::Build;
+use crate::distributions::Distributions;
 use crate::topology::Topology;
 use cluster::link::Traffic;
 use cluster::load::Features;

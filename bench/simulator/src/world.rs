@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, BinaryHeap, HashMap};
 use std::time::Duration;
 
 use crate::build::{BEGINS, BuildEvent, Building};
+use crate::distributions::Distributions;
 use crate::jobs::{JobKey, Scheduler, lesson};
 use crate::node::Node;
 use crate::omniscient::Omniscient;

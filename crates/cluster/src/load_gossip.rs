@@ -174,15 +174,6 @@ pub fn partner(members: &[NodeId], me: NodeId, random: &mut impl Rng) -> Option<
     others.get(below(random, others.len())).copied()
 }
 
-/// Steps until every window holds `w` vectors when all start with none, for `n` nodes: the
-/// published T = ln(W(N−1)/(N−W))·(N−1)/N. Infinite for `w` ≥ `n`, which no step reaches.
-pub fn steps_to_fill(n: f64, w: f64) -> f64 {
-    if w >= n {
-        return f64::INFINITY;
-    }
-    (w * (n - 1.0) / (n - w)).ln() * (n - 1.0) / n
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
