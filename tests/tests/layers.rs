@@ -1,9 +1,10 @@
-//! No module of the runtime or of the home proxy imports a higher one. The order is that of the table in each `lib.rs`.
+//! No module of the runtime, of the home proxy or of whole jobs imports a higher one. The order is that of the table in
+//! each `lib.rs`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const CRATES: [&str; 2] = ["runtime", "homeproxy"];
+const CRATES: [&str; 3] = ["runtime", "homeproxy", "whole"];
 
 fn sources(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../{name}/src"))
@@ -11,8 +12,14 @@ fn sources(name: &str) -> PathBuf {
 
 /// Returns the modules in the table of crate `name`, the lowest first.
 fn layers(name: &str) -> Vec<String> {
-    let text = fs::read_to_string(sources(name).join("lib.rs")).expect("a library");
-    let rows = text.lines().filter_map(|line| line.strip_prefix("//! |"));
+    table_in(&sources(name).join("lib.rs"))
+}
+
+/// Returns the modules in the first table of a `file`.
+fn table_in(file: &Path) -> Vec<String> {
+    let text = fs::read_to_string(file).expect("a source file");
+    let rows = text.lines().skip_while(|line| !line.starts_with("//! |"));
+    let rows = rows.map_while(|line| line.strip_prefix("//! |"));
     rows.filter_map(|row| Some(row.split('|').nth(1)?.split('`').nth(1)?.to_owned()))
         .collect()
 }
@@ -25,7 +32,7 @@ fn code_of(name: &str, module: &str) -> Vec<(PathBuf, String)> {
     while let Some(path) = paths.pop() {
         if let Ok(entries) = fs::read_dir(&path) {
             paths.extend(entries.flatten().map(|entry| entry.path()));
-        } else if !path.ends_with("tests.rs") {
+        } else if path.extension() == Some("rs".as_ref()) && !path.ends_with("tests.rs") {
             let text = fs::read_to_string(&path).expect("a source file");
             let text = text
                 .split("#[cfg(test)]\nmod tests {")
@@ -45,10 +52,10 @@ fn words(code: &str) -> impl Iterator<Item = &str> {
         .filter(|word| !word.is_empty())
 }
 
-/// Returns the modules that `code` names after `crate::`, also within braces.
-fn imports(code: &str) -> Vec<&str> {
+/// Returns the modules that `code` names after `parent`, also within braces.
+fn imports<'a>(code: &'a str, parent: &str) -> Vec<&'a str> {
     let mut modules = Vec::new();
-    for path in code.split("crate::").skip(1) {
+    for path in code.split(parent).skip(1) {
         let Some(group) = path.strip_prefix('{') else {
             modules.extend(words(path).next());
             continue;
@@ -66,7 +73,7 @@ fn imports(code: &str) -> Vec<&str> {
 fn imports_are_found_in_paths_and_groups() {
     let code =
         "use crate::a::{b, c};\nuse crate::{\n    d::{e, f},\n    g,\n};\ncrate::h::i(j, k);";
-    assert_eq!(imports(code), ["a", "d", "g", "h"]);
+    assert_eq!(imports(code, "crate::"), ["a", "d", "g", "h"]);
 }
 
 #[test]
@@ -94,7 +101,7 @@ fn check_imports(name: &str) {
     let layers = layers(name);
     for (level, module) in layers.iter().enumerate() {
         for (path, code) in code_of(name, module) {
-            for import in imports(&code) {
+            for import in imports(&code, "crate::") {
                 assert!(
                     layers[..=level].iter().any(|lower| lower == import),
                     "{} imports {import}",
@@ -107,6 +114,32 @@ fn check_imports(name: &str) {
                 "{} leaves its module by `super`",
                 path.display()
             );
+        }
+    }
+}
+
+#[test]
+fn the_three_programs_of_whole_jobs_import_only_what_they_share() {
+    for program in ["client", "deputy", "host"] {
+        for (path, code) in code_of("whole", program) {
+            let mut imports = imports(&code, "crate::");
+            imports.retain(|import| ![program, "shared"].contains(import));
+            assert_eq!(imports, [""; 0], "{}", path.display());
+        }
+    }
+}
+
+#[test]
+fn what_whole_jobs_share_has_layers_too() {
+    let layers = table_in(&sources("whole").join("shared.rs"));
+    let files = fs::read_dir(sources("whole").join("shared")).expect("the sources");
+    let modules = files.flatten().filter(|entry| entry.path().is_file());
+    assert_eq!(modules.count(), layers.len());
+    for (level, module) in layers.iter().enumerate() {
+        for (path, code) in code_of("whole", &format!("shared/{module}")) {
+            let mut imports = [imports(&code, "shared::"), imports(&code, "super::")].concat();
+            imports.retain(|import| layers[level + 1..].iter().any(|higher| higher == import));
+            assert_eq!(imports, [""; 0], "{}", path.display());
         }
     }
 }
