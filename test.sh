@@ -36,7 +36,7 @@ needed='gcc:gcc nm:binutils gcc:libc6-dev git:git make:make python3:python3 perl
         setpriv:util-linux strip:binutils apparmor_parser:apparmor
         sshd:openssh-server ssh:openssh-client sshfs:sshfs sqlite3:sqlite3 strace:strace systemd-analyze:systemd
         ninja:ninja-build node:nodejs python3:python3-psutil go:golang-go python3:python3-numpy python3:libopenblas0-pthread
-        bash:bash-completion time:time setfacl:acl script:bsdutils'
+        bash:bash-completion time:time setfacl:acl script:bsdutils shellcheck:shellcheck python3:python3-venv'
 [ -z "$minutes" ] || needed="$needed qemu-system-x86_64:qemu-system-x86 cpio:cpio c++:g++
         musl-gcc:musl-tools ccache:ccache"
 
@@ -44,6 +44,7 @@ is_missing() {
     case $2 in
     libc6-dev) ! [ -e /usr/include/stdio.h ] ;;
     bash-completion) ! [ -e /usr/share/bash-completion/bash_completion ] ;;
+    python3-venv) ! /usr/bin/python3 -c 'import ensurepip' 2> /dev/null ;;
     python3-psutil) ! /usr/bin/python3 -c 'import psutil' 2> /dev/null ;;
     python3-numpy) ! /usr/bin/python3 -c 'import numpy.linalg' 2> /dev/null ;;
     libopenblas0-pthread) ! PATH=$tools_path ldconfig -p | grep libopenblas > /dev/null ;;
@@ -114,6 +115,8 @@ export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((($(nproc) * 3 + 1) / 2))}
 if [ -z "$minutes" ] && [ $# = 0 ]; then
     say 'cargo fmt --check'
     cargo fmt --all --check
+    say 'shellcheck, ruff and mypy'
+    python3 tests/runner/lint_scripts.py "$target"
 fi
 say 'cargo build'
 cargo build --workspace --all-targets

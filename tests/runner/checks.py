@@ -12,6 +12,7 @@ from unittest import mock
 from xml.etree import ElementTree
 
 import gate
+import lint_scripts
 import soak
 import suites
 
@@ -43,6 +44,21 @@ class Suites(unittest.TestCase):
 
     def test_each_rule_names_a_test(self):
         self.assertEqual([rule for rule in self.rules + suites.read_rules("needs.txt", None) if not any(map(rule.matches, self.tests))], [])
+
+
+class Lints(unittest.TestCase):
+    def test_each_unlinted_file_is_a_script(self):
+        self.assertEqual(lint_scripts.unlinted() - {path for path, _ in lint_scripts.scripts(suites.ROOT)}, set())
+
+    def test_a_script_gets_the_tools_of_its_language_and_only_tests_need_no_types(self):
+        with tempfile.TemporaryDirectory() as top:
+            files = {"run": "#!/usr/bin/env bash\n", "a.py": "", "tests/b": "#!/usr/bin/python3\n", "target/c.sh": ""}
+            for name, text in {**files, "LICENSE": "Apache"}.items():
+                pathlib.Path(top, name).parent.mkdir(exist_ok=True)
+                pathlib.Path(top, name).write_text(text)
+            commands = lint_scripts.commands(list(lint_scripts.scripts(pathlib.Path(top))), pathlib.Path("tools"))
+        words = [[os.path.basename(word) for word in command if not str(word).startswith("-")] for command in commands]
+        self.assertEqual(words, [["shellcheck", "run"], ["ruff", "check", "a.py", "b"], ["mypy", "a.py"]])
 
 
 class Runners(unittest.TestCase):
