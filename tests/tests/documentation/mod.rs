@@ -411,6 +411,7 @@ fn named_files_exist() {
         "crates",
         "daemon",
         "homeproxy",
+        "whole",
         "loader",
         "runtime",
         "tests",
@@ -447,6 +448,7 @@ fn pages_that_messages_and_comments_name_exist() {
         "crates",
         "daemon",
         "homeproxy",
+        "whole",
         "loader",
         "runtime",
         "tests",
@@ -467,7 +469,7 @@ fn pages_that_messages_and_comments_name_exist() {
 #[test]
 fn the_tests_that_the_page_on_security_names_exist() {
     let mut files = Vec::new();
-    ["crates", "daemon", "homeproxy", "runtime", "tests"]
+    ["crates", "daemon", "homeproxy", "runtime", "whole", "tests"]
         .iter()
         .for_each(|name| sources(&root().join(name), &mut files));
     let code: String = files
