@@ -1,7 +1,7 @@
 //! Answers calls about files from this host's cache, as far as home has [delegated](crate::delegations) them.
 //!
-//! The [`Client`] decides and holds the content; this file copies between it and the guest. A read that hits the cache is
-//! [`Answer::Data`] in [`answer_once`].
+//! The [`Client`] decides and holds the content; this file copies between it and the guest. A read that hits the cache
+//! is [`Answer::Data`] in [`answer_once`].
 
 use std::time::Instant;
 

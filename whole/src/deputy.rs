@@ -66,7 +66,8 @@ struct Deputy {
     changed: Condvar,
 }
 
-/// Runs the deputy. Standard input is its listening socket, and standard output a file with its setup. It closes standard error when the container is ready.
+/// Runs the deputy. Standard input is its listening socket, and standard output a file with its setup. It closes
+/// standard error when the container is ready.
 ///
 /// # Errors
 /// Why there is no container, and what to do.

@@ -1,5 +1,5 @@
-//! `mosexec --whole`: a job runs on one host as ordinary processes, in a container whose root is a replica of home's files.
-//! `docs/design/whole.md` has the rules and their reasons.
+//! `mosexec --whole`: a job runs on one host as ordinary processes, in a container whose root is a replica of home's
+//! files. `docs/design/whole.md` has the rules and their reasons.
 //!
 //! Three programs stand on what they share, and none imports another: `tests/tests/layers.rs` checks that.
 //!

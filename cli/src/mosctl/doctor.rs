@@ -418,7 +418,8 @@ mod tests {
         let status: Status = serde_json::from_value(serde_json::json!({
             "name": "alpha", "pid": 1, "lanes": "10.0.0.1", "nodes": [{
                 "name": "alpha", "key": "", "address": "10.0.0.1:7746", "joined": 0, "alive": true,
-                "load": null, "age": null, "guests_of": [],
+                "load": null, "age": null, "guests_of": [], "link": {}, "host_only": false, "signs": true,
+                "admitter_revoked": false,
             }],
         }))
         .expect("a status");

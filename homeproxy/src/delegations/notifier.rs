@@ -1,4 +1,5 @@
-//! The kernel's reports of changes: inotify(7) for files, the mount table for mounts, and epoll(7) for idle descriptors.
+//! The kernel's reports of changes: inotify(7) for files, the mount table for mounts, and epoll(7) for idle
+//! descriptors.
 
 use std::ffi::CStr;
 use std::io;

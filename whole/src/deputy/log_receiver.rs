@@ -10,7 +10,8 @@ use super::Deputy;
 use super::answers::QUEUED_BYTES_MAX;
 use crate::shared::wire::{self, Batch, ToHost};
 
-/// How long the control lane is read after the log's lane has closed. The ends of jobs and their last output may still be on it.
+/// How long the control lane is read after the log's lane has closed. The ends of jobs and their last output may still
+/// be on it.
 const LAST_MESSAGES_WITHIN: Duration = Duration::from_secs(60);
 
 /// Applies the log until its lane ends.

@@ -1,4 +1,5 @@
-//! The replica as all threads share it. No I/O happens under its lock, and no thread waits for home: a call that needs home is parked.
+//! The replica as all threads share it. No I/O happens under its lock, and no thread waits for home: a call that needs
+//! home is parked.
 
 mod barriers;
 pub(super) mod chunks;

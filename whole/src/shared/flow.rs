@@ -82,8 +82,8 @@ pub enum Closing {
 /// One step of a stream.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Flow {
-    /// Bytes, which are passed on when home has applied the log up to `after`. Those that are only `peeked` are credited when the
-    /// job has read them.
+    /// Bytes, which are passed on when home has applied the log up to `after`. Those that are only `peeked` are
+    /// credited when the job has read them.
     Data {
         after: Seq,
         bytes: ByteBuf,

@@ -33,7 +33,8 @@ pub(crate) enum Request {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Reply {
-    /// The first one. Without it the job has not begun, and may be given to another container. Comes with the [journal](crate::shared::journal).
+    /// The first one. Without it the job has not begun, and may be given to another container. Comes with the
+    /// [journal](crate::shared::journal).
     Started(Started),
     /// With the bytes that have gone to the host since the job's start.
     Progress(Progress, u64),

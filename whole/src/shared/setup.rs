@@ -43,7 +43,8 @@ pub(crate) enum Way {
 }
 
 impl Setup {
-    /// Returns the advice for the case that the host has saved changes. It must not lead the user to give that host more rights.
+    /// Returns the advice for the case that the host has saved changes. It must not lead the user to give that host
+    /// more rights.
     pub(crate) fn how_to_fetch(&self) -> String {
         let (host, confine) = (
             &self.host,

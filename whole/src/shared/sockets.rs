@@ -1,5 +1,6 @@
 //! What home and a container say about sockets. A job's sockets are the host's own. Each one that has an address gets a *twin* with that
-//! address at home, and each connection with a peer beyond the container is relayed as a [stream](crate::shared::stream).
+//! address at home, and each connection with a peer beyond the container is relayed as a
+//! [stream](crate::shared::stream).
 #![expect(
     missing_docs,
     reason = "public only for the tests' hostile host and fuzzer"
@@ -94,8 +95,8 @@ pub enum Notice {
 pub enum News {
     /// Comes before each job.
     Addresses(Addresses),
-    /// A twin has accepted the [incoming connection](crate::shared::wire::StreamId::Incoming) with this `number`. TCP has `ends`: the peer's
-    /// address, and the twin's.
+    /// A twin has accepted the [incoming connection](crate::shared::wire::StreamId::Incoming) with this `number`. TCP
+    /// has `ends`: the peer's address, and the twin's.
     Accepted {
         twin: Twin,
         number: u64,

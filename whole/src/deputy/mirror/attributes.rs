@@ -9,7 +9,8 @@ use super::{Mirror, by_proc};
 use crate::shared::clock::timestamps;
 
 impl Mirror {
-    /// Opens a file with `O_PATH`, to change its attributes. `ELOOP`: it is a symbolic link, whose target that would change.
+    /// Opens a file with `O_PATH`, to change its attributes. `ELOOP`: it is a symbolic link, whose target that would
+    /// change.
     pub(super) fn open_path(&mut self, id: NodeId) -> Result<std::os::fd::OwnedFd> {
         self.begin_change(id)?;
         match self.known(id)?.identity.kind {

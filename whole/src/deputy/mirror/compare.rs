@@ -141,7 +141,8 @@ impl Mirror {
         Ok(())
     }
 
-    /// Returns the present status of a file, and tells the replica if that is news. `ESTALE`: the file has lost its names.
+    /// Returns the present status of a file, and tells the replica if that is news. `ESTALE`: the file has lost its
+    /// names.
     pub(super) fn restat(&mut self, id: NodeId) -> Result<Status> {
         if id == NodeId::ROOT {
             let status = self.mounts.status_of(&*self.root)?;

@@ -1,5 +1,6 @@
 //! The files that the job has begun to write. Home holds each open until the job has closed it, so watchers hear of one
-//! close. They are in the [journal](crate::shared::journal) meanwhile, and are dated back if they will never be complete.
+//! close. They are in the [journal](crate::shared::journal) meanwhile, and are dated back if they will never be
+//! complete.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,5 +1,5 @@
-//! The leader of a job's session, in the place of the user's shell: it starts the command, serves the [console](crate::shared::console), and
-//! reports how the command ends.
+//! The leader of a job's session, in the place of the user's shell: it starts the command, serves the
+//! [console](crate::shared::console), and reports how the command ends.
 
 use std::fs::File;
 use std::io::Seek;

@@ -32,7 +32,8 @@ pub(crate) struct Wanted {
 /// What the init tells the runtime while it [arranges](Mounts::arrange) them.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Progress {
-    /// A new FUSE file system has this root. It comes with the files of [`Mounted`](crate::host::fuse::kernel::Mounted).
+    /// A new FUSE file system has this root. It comes with the files of
+    /// [`Mounted`](crate::host::fuse::kernel::Mounted).
     Connected(Mount),
     /// The file system with this root has no mount any more.
     Disconnected(NodeId),

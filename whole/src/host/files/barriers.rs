@@ -113,7 +113,8 @@ impl Files {
         }));
     }
 
-    /// Waits until home has applied entry `seq`, or is lost. After the time `limit` it returns whether home has been heard instead.
+    /// Waits until home has applied entry `seq`, or is lost. After the time `limit` it returns whether home has been
+    /// heard instead.
     pub(crate) fn await_progress(&self, seq: Seq, limit: Duration) -> Option<bool> {
         let is_over = |state: &State| state.acknowledged >= seq || state.is_lost;
         let before = lock(&self.state).heard;

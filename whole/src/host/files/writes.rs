@@ -1,4 +1,5 @@
-//! A write: the replica logs it, and its bytes go into a spool. A job that writes faster than home takes is slowed down.
+//! A write: the replica logs it, and its bytes go into a spool. A job that writes faster than home takes is slowed
+//! down.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,7 +18,8 @@ const UNSENT_ENTRIES_MAX: usize = 200_000;
 const LOOK_EVERY_BYTES: u64 = 8 << 20;
 
 impl Files {
-    /// Slows the job down before its changes fill the memory or the disk. Call it before a change that writes so many `bytes`.
+    /// Slows the job down before its changes fill the memory or the disk. Call it before a change that writes so many
+    /// `bytes`.
     pub(crate) fn make_room(&self, bytes: u64) {
         if lock(&self.state).replica.unsent_entries() > UNSENT_ENTRIES_MAX {
             self.await_home(|replica| replica.head().midpoint(replica.sent()));

@@ -80,8 +80,8 @@ pub(super) fn attributes(stat: &Stat, ids: Ids) -> FileAttr {
     }
 }
 
-/// Returns the attributes for an entry, and for how long they hold. fuser takes their inode number for the file's id. So where the two
-/// differ, the kernel has to ask again before it shows them.
+/// Returns the attributes for an entry, and for how long they hold. fuser takes their inode number for the file's id.
+/// So where the two differ, the kernel has to ask again before it shows them.
 pub(super) fn of_entry(stat: &Stat, ids: Ids) -> (FileAttr, Duration) {
     let attr = FileAttr {
         ino: INodeNo(stat.node.0),

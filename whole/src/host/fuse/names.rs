@@ -1,4 +1,5 @@
-//! The requests about names. They can be [echoes](crate::host::files::watchers), and can take [locks](crate::host::files::stale).
+//! The requests about names. They can be [echoes](crate::host::files::watchers), and can take
+//! [locks](crate::host::files::stale).
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
