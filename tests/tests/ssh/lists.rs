@@ -115,10 +115,10 @@ fn a_long_login_is_shown_on_a_terminal_only() {
 }
 
 #[test]
-fn one_named_host_gets_the_threaded_programs() {
+fn one_named_host_is_a_node_like_any_other_for_a_threaded_program() {
     prints(
-        "for way in '--ssh box' '--on box' ''; do mosexec -vj $way xz -T0 < /dev/null 2>&1 > packed | grep 'starts on box' | wc -l; done",
-        "1\n1\n0\n",
+        "for way in '--ssh box' '--on box' ''; do seq 9999 | mosexec -qj $way xz -T0 | xz -d | tail -n 1; done",
+        "9999\n9999\n9999\n",
     );
 }
 
