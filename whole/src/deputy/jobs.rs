@@ -178,7 +178,7 @@ fn start(
     let likely = of_path
         .chain(spec.variable("HOME").map(PathBuf::from))
         .chain(spec.temporary_directories())
-        .chain([view::SHARED_MEMORY.into(), PathBuf::from(&spec.directory)]);
+        .chain([view::SHARED_MEMORY.into()]);
     let likely = Vec::from_iter(likely.filter(|directory| directory.is_absolute()));
     super::network::announce_addresses(deputy);
     let channels = Vec::from_iter(spec.streams());
@@ -200,7 +200,8 @@ fn start(
         mirror.validate(is_about_saved || lock(&deputy.state).jobs.is_empty());
         likely
             .iter()
-            .for_each(|directory| _ = mirror.list_along(directory));
+            .for_each(|directory| mirror.list_along_locally(directory));
+        mirror.list_along(&directory);
         mirror.announce_mounts();
     };
     // Under the mirror's lock, so that the host gets jobs in the order of their ids.

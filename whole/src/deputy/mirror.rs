@@ -25,6 +25,7 @@ mod versions;
 mod watch;
 mod writes;
 
+use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -75,6 +76,8 @@ struct Known {
 struct Listing {
     /// `None`: the name does not exist. Only an incomplete listing has such entries.
     entries: HashMap<Name, Option<NodeId>>,
+    /// Those of the entries that are directories.
+    directories: BTreeSet<(NodeId, Name)>,
     is_complete: bool,
     /// Whether it has been found too long to be sent unasked.
     is_large: bool,
@@ -278,6 +281,7 @@ impl Mirror {
     }
 
     fn set_entry(&mut self, place: &Place, id: Option<NodeId>) {
+        let directory = id.filter(|id| self.listing(*id).is_ok());
         let Ok(listing) = self.listing_mut(place.dir) else {
             return;
         };
@@ -285,6 +289,12 @@ impl Mirror {
             true => listing.entries.remove(&place.name),
             false => listing.entries.insert(place.name.clone(), id),
         };
+        if let Some(former) = former.flatten() {
+            listing.directories.remove(&(former, place.name.clone()));
+        }
+        listing
+            .directories
+            .extend(directory.map(|id| (id, place.name.clone())));
         self.missing += usize::from(id.is_none() && !listing.is_complete && former != Some(None));
         if let Some((former, known)) = former
             .flatten()

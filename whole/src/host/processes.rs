@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -35,6 +36,8 @@ pub(super) struct Processes {
 pub(super) struct OpenFiles {
     pub(super) all: HashSet<u64>,
     pub(super) written: HashSet<u64>,
+    /// For those that a descriptor writes: its link in `/proc`.
+    pub(super) writers: HashMap<u64, PathBuf>,
     /// Whether the files that are only mapped are among them.
     pub(super) is_complete: bool,
 }
@@ -61,9 +64,18 @@ fn mapped_file(line: &str) -> Option<(u64, u64, bool)> {
 }
 
 /// Whether a descriptor has any of these `permissions`. Its `link` in `/proc` shows them.
-fn permits(link: &fs::DirEntry, permissions: u32) -> bool {
-    link.metadata()
+fn permits(link: &Path, permissions: u32) -> bool {
+    link.symlink_metadata()
         .is_ok_and(|meta| meta.mode() & permissions != 0)
+}
+
+/// Returns the inode number of a descriptor's file, if that is of this `kind` and on one of these `devices`.
+fn inode_behind(link: &Path, kind: u32, devices: &[u64]) -> Option<u64> {
+    let wanted = StatxFlags::TYPE | StatxFlags::INO;
+    let file = rustix::fs::statx(CWD, link, AtFlags::STATX_DONT_SYNC, wanted).ok()?;
+    let is_wanted = u32::from(file.stx_mode) & libc::S_IFMT == kind
+        && devices.contains(&rustix::fs::makedev(file.stx_dev_major, file.stx_dev_minor));
+    is_wanted.then_some(file.stx_ino)
 }
 
 impl Processes {
@@ -101,24 +113,31 @@ impl Processes {
     /// Returns the files that have descriptors, in all processes or in one `group`. It sends the replica no request.
     pub(super) fn descriptors(&self, group: Option<i32>) -> OpenFiles {
         let mut open = OpenFiles::default();
-        (self.links(group, libc::S_IFREG))
-            .for_each(|(link, ino)| open.add(ino, permits(&link, libc::S_IWUSR)));
+        for (link, ino) in self.links(group, libc::S_IFREG) {
+            let is_written = permits(&link, libc::S_IWUSR);
+            open.add(ino, is_written);
+            open.writers.extend(is_written.then_some((ino, link)));
+        }
         open
     }
 
+    /// Whether one of those [writers](OpenFiles::writers) still has the file with this inode number.
+    pub(super) fn still_writes(&self, link: &Path, ino: u64) -> bool {
+        let is_same =
+            || inode_behind(link, libc::S_IFREG, &self.files.kernel.devices()) == Some(ino);
+        // The descriptor may be replaced in between.
+        is_same() && permits(link, libc::S_IWUSR) && is_same()
+    }
+
     /// Returns the links in `/proc` to the replica's files of one `kind`, each with its inode number.
-    fn links(&self, group: Option<i32>, kind: u32) -> impl Iterator<Item = (fs::DirEntry, u64)> {
+    fn links(&self, group: Option<i32>, kind: u32) -> impl Iterator<Item = (PathBuf, u64)> {
         let devices = self.files.kernel.devices();
         let tables = self
             .directories_of(group)
             .filter_map(|directory| fs::read_dir(directory + "/fd").ok());
         tables.flatten().flatten().filter_map(move |link| {
-            let wanted = StatxFlags::TYPE | StatxFlags::INO;
-            let file =
-                rustix::fs::statx(CWD, link.path(), AtFlags::STATX_DONT_SYNC, wanted).ok()?;
-            let is_wanted = u32::from(file.stx_mode) & libc::S_IFMT == kind
-                && devices.contains(&rustix::fs::makedev(file.stx_dev_major, file.stx_dev_minor));
-            is_wanted.then_some((link, file.stx_ino))
+            let link = link.path();
+            inode_behind(&link, kind, &devices).map(|ino| (link, ino))
         })
     }
 
@@ -126,7 +145,7 @@ impl Processes {
     pub(super) fn fifos(&self) -> HashMap<NodeId, bool> {
         let mut found = HashMap::default();
         for (link, _) in self.links(None, libc::S_IFIFO) {
-            let fifo = super::container::mounts::locate(link.path())
+            let fifo = super::container::mounts::locate(&link)
                 .and_then(|file| self.files.kernel.identify(file.into()));
             if let Ok(Some(fifo)) = fifo
                 && permits(&link, libc::S_IRUSR | libc::S_IWUSR)

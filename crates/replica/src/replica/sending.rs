@@ -61,6 +61,23 @@ impl Replica {
         !self.unfinished.is_empty()
     }
 
+    /// Returns the files that [`take`](Self::take) may ask about, by their ids and inode numbers.
+    pub fn undecided(&self, until: Seq) -> Vec<(NodeId, u64)> {
+        let timed = self
+            .log
+            .entries
+            .range(..=until)
+            .filter_map(|(_, entry)| match entry {
+                Entry::Times(id) => Some(id),
+                _ => None,
+            });
+        let files = timed
+            .chain(&self.unfinished)
+            .filter_map(|id| self.stat(*id).ok());
+        let files = files.filter(|stat| stat.kind == Kind::File);
+        files.map(|stat| (stat.node, stat.ino)).collect()
+    }
+
     /// Takes about `bytes_max` of the entries up to `until`. `is_open` tells by a file's id and inode number whether a process had it
     /// open for writing, at a time after that entry was made.
     pub fn take(

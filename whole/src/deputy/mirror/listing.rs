@@ -10,6 +10,7 @@ use rustix::fs::RawDir;
 use rustix::io::{Errno, Result};
 
 use super::Mirror;
+use super::mounts::Mount;
 use crate::shared::SUBDIRECTORIES_MAX;
 
 /// Entries that home examines in about the time of a round trip over Wi-Fi. A lookup gets the whole listing if that is no longer than
@@ -170,6 +171,15 @@ impl Mirror {
 
     /// Sends the listings along an absolute path, and of the directory that it leads to. Returns the file that it leads to.
     pub(crate) fn list_along(&mut self, path: &Path) -> Option<NodeId> {
+        self.list_along_while(path, |_| true)
+    }
+
+    /// The same for a path that a job may not need. That is not worth the wait for a file server.
+    pub(crate) fn list_along_locally(&mut self, path: &Path) {
+        self.list_along_while(path, |mount| mount.is_local);
+    }
+
+    fn list_along_while(&mut self, path: &Path, may_enter: fn(&Mount) -> bool) -> Option<NodeId> {
         let (mut at, mut links) = (NodeId::ROOT, 0);
         let mut rest = Vec::from_iter(
             path.components()
@@ -177,6 +187,7 @@ impl Mirror {
                 .map(|part| part.as_os_str().to_owned()),
         );
         loop {
+            self.mount_of(at).ok().filter(|mount| may_enter(mount))?;
             if self
                 .listing(at)
                 .is_ok_and(|listing| !listing.is_complete && !listing.is_large)
@@ -241,7 +252,8 @@ impl Mirror {
         let mut walks = Vec::new();
         for dir in above.filter(|id| self.listing(*id).is_ok()).take(LEVELS) {
             let is_shallow = self.path(dir).components().count() <= SHALLOW_COMPONENTS;
-            let is_collection = is_shallow || self.subdirectories(dir).len() > SUBDIRECTORIES_MAX;
+            let is_collection = is_shallow
+                || self.subdirectories(dir, SUBDIRECTORIES_MAX + 1).len() > SUBDIRECTORIES_MAX;
             let budget = if is_shallow {
                 ENTRIES_PER_MISS / 4
             } else {
@@ -284,7 +296,7 @@ impl Mirror {
                 walk.budget = walk.budget.saturating_sub(listed.unwrap_or(0) + 8);
             }
             if walk.is_deep || dir == walk.top {
-                let below = self.subdirectories(dir);
+                let below = self.subdirectories(dir, walk.budget.max(SUBDIRECTORIES_MAX + 1));
                 walk.budget = walk.budget.saturating_sub(1);
                 walk.queue.extend(
                     Some(below)
@@ -301,28 +313,19 @@ impl Mirror {
         true
     }
 
-    /// Returns the subdirectories on the same mount: another mount may be slow, or begin when it is entered. Private
+    /// Returns at most `count` subdirectories on the same mount: another mount may be slow, or begin when it is entered. Private
     /// ones are left out until a job has entered them.
-    fn subdirectories(&self, dir: NodeId) -> Vec<NodeId> {
+    fn subdirectories(&self, dir: NodeId, count: usize) -> Vec<NodeId> {
         let (Ok(known), Ok(listing)) = (self.known(dir), self.listing(dir)) else {
             return Vec::new();
         };
         let is_wanted = |id: &NodeId| {
             self.known(*id).is_ok_and(|child| {
-                child.listing.is_some()
-                    && child.identity.mount == known.identity.mount
+                child.identity.mount == known.identity.mount
                     && (child.mode == known.mode || !self.is_private(*id) || self.is_private(dir))
             })
         };
-        let mut all = Vec::from_iter(
-            listing
-                .entries
-                .values()
-                .flatten()
-                .copied()
-                .filter(is_wanted),
-        );
-        all.sort_unstable();
-        all
+        let all = listing.directories.iter().map(|(id, _)| *id);
+        all.filter(is_wanted).take(count).collect()
     }
 }

@@ -1,12 +1,13 @@
 //! The thread that sends the log home. An entry waits for a moment, unless somebody waits for it: most temporary files never cross.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use foldhash::HashSet;
+use foldhash::{HashMap, HashSet};
 use protocol::{Kind, Sender};
-use replica::{Change, Seq, Step};
+use replica::{Change, NodeId, Seq, Step};
 use sys::thread::lock;
 
 use super::{Files, State};
@@ -30,6 +31,8 @@ struct Upload {
     /// The time that calls had waited at the last tick, and what home has been told.
     waited: Duration,
     progress: Progress,
+    /// The descriptors that the last search has found writing, by the inode numbers of their files.
+    writers: HashMap<u64, PathBuf>,
 }
 
 pub(crate) fn start(services: &Arc<Services>, lane: Sender) -> io::Result<()> {
@@ -43,6 +46,7 @@ pub(crate) fn start(services: &Arc<Services>, lane: Sender) -> io::Result<()> {
         ripe: 0,
         waited: Duration::ZERO,
         progress: Progress::default(),
+        writers: HashMap::default(),
     };
     threads::spawn("upload", move || {
         let Err(error) = upload.run();
@@ -122,20 +126,36 @@ impl Upload {
             return Ok(());
         }
         // What a daemon holds open is finished when no job runs: it may never close it.
-        let needs_writers = state.jobs > 0
-            && (state.replica.unsent_entries() > 0 || state.replica.has_unfinished());
+        let undecided = (state.jobs > 0).then(|| state.replica.undecided(until));
         drop(state);
-        let open = match needs_writers {
-            true => self.services.processes.open_files(None).written,
-            false => HashSet::default(),
-        };
-        // A file that is closed because its writer is killed must not be finished.
-        let are_dying = || self.services.keeper.is_killing() || self.services.processes.are_dying();
-        let open = Some(&open).filter(|_| !needs_writers || !are_dying());
-        while self.send_batch(until, open)? < until {
+        let open = undecided.map_or(Some(HashSet::default()), |files| self.find_open(&files));
+        while self.send_batch(until, open.as_ref())? < until {
             self.tick();
         }
         Ok(())
+    }
+
+    /// Returns the inode numbers of the files that are open for writing. `None`: all of these `files` count as open.
+    fn find_open(&mut self, files: &[(NodeId, u64)]) -> Option<HashSet<u64>> {
+        let Services {
+            processes, keeper, ..
+        } = &*self.services;
+        let has_writer = |ino| {
+            self.writers
+                .get(&ino)
+                .is_some_and(|link| processes.still_writes(link, ino))
+        };
+        // Only a search of all descriptors can show that a file is closed.
+        if files
+            .iter()
+            .all(|(id, ino)| has_writer(*ino) || has_writer(id.0))
+        {
+            return None;
+        }
+        let open = processes.open_files(None);
+        self.writers = open.writers;
+        // A file that is closed because its writer is killed must not be finished.
+        (!keeper.is_killing() && !processes.are_dying()).then_some(open.written)
     }
 
     /// Returns the entry that has been reached. Without a set of the `open` files all count as open.
