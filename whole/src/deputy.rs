@@ -14,6 +14,7 @@ mod messages;
 pub(crate) mod mirror;
 mod network;
 mod running;
+mod sent;
 mod servers;
 mod state;
 mod tools;
@@ -60,6 +61,8 @@ struct Deputy {
     mirror: Mutex<Mirror>,
     /// The programs and libraries that the host has been told to prefetch.
     announced: Mutex<foldhash::HashSet<PathBuf>>,
+    /// Its lock comes after the mirror's.
+    sent: Mutex<sent::Sent>,
     host: Arc<Outbox<ToHost>>,
     traffic: Arc<Traffic>,
     state: Mutex<State>,
@@ -96,6 +99,7 @@ pub fn serve() -> anyhow::Result<()> {
     let traffic = Arc::<Traffic>::default();
     sender.count_in(Arc::clone(&traffic));
     let deputy = Arc::new(Deputy {
+        sent: Mutex::new(sent::Sent::load(&setup)),
         setup,
         journal: shared,
         temporary,
@@ -135,6 +139,7 @@ pub fn serve() -> anyhow::Result<()> {
     deputy.start("accept", move |deputy| accept(deputy, &listener, &stopped))?;
     deputy.linger();
     stop.write(1)?;
+    lock(&deputy.sent).save(&deputy.setup);
     deputy.end();
     for line in &lock(&deputy.state).untold {
         // The guard has been killed.

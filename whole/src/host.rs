@@ -190,8 +190,8 @@ pub fn run(
     saver.save_rest();
     if !lock(&files.state).is_lost {
         home.send(&ToHome::Drained);
-        files.chunks.flush();
         files.retire_spools(true);
+        files.chunks.flush();
         home.drain_to(0);
     }
     saver.persevere();

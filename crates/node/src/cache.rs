@@ -148,15 +148,25 @@ impl Store {
         }
     }
 
-    /// Begins an entry of so many `bytes`, if there is room.
-    pub fn begin(&self, bytes: u64) -> Option<Draft> {
+    /// Whether its file system can spare so many `bytes`.
+    pub fn has_room(&self, bytes: u64) -> bool {
         let room = || nix::sys::statvfs::statvfs(&self.directory).ok();
         // A cache may be deleted at any time.
         let disk =
-            room().or_else(|| private_directory(self.directory.clone()).and_then(|_| room()))?;
-        let has_room =
-            disk.blocks_available().saturating_mul(disk.fragment_size()) > bytes + SPARED_BYTES;
-        (has_room && bytes <= self.bytes_max / ENTRY_PART).then_some(())?;
+            room().or_else(|| private_directory(self.directory.clone()).and_then(|_| room()));
+        disk.is_some_and(|disk| {
+            disk.blocks_available().saturating_mul(disk.fragment_size()) > bytes + SPARED_BYTES
+        })
+    }
+
+    /// The partition. Any file in it is evicted as an entry is. Its writer has to [count](Self::count) it.
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// Begins an entry of so many `bytes`, if there is room.
+    pub fn begin(&self, bytes: u64) -> Option<Draft> {
+        (self.has_room(bytes) && bytes <= self.bytes_max / ENTRY_PART).then_some(())?;
         let named = || {
             let (file, name) =
                 NamedTempFile::with_suffix_in(".draft", &self.directory)?.into_parts();
@@ -237,7 +247,7 @@ impl Store {
     }
 
     /// Counts bytes that have been `taken` of the limit, and restores it if that is due.
-    fn count(&self, taken: u64) {
+    pub fn count(&self, taken: u64) {
         if self.added.fetch_add(taken, Relaxed) + taken > self.bytes_max / SLACK_PART {
             self.trim();
         }

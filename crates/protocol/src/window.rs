@@ -139,9 +139,14 @@ impl Requests {
 
     /// Records its answer.
     pub fn end(&mut self, sent: Sent, now: Duration) {
+        self.end_after(sent, sent.bytes, now);
+    }
+
+    /// The same for a request that has turned out to move only so many `bytes`.
+    pub fn end_after(&mut self, sent: Sent, bytes: u64, now: Duration) {
         let time = now.saturating_sub(sent.at);
         self.in_flight -= sent.bytes;
-        self.delivered += sent.bytes;
+        self.delivered += bytes;
         self.window.add_round_trip(time + JITTER, false);
         self.window
             .add_delivery(self.delivered - sent.delivered_before, time, now);

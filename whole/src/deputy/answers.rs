@@ -10,9 +10,9 @@ use rustix::io::Errno;
 use sys::thread::lock;
 
 use super::{Deputy, Setup, libraries};
-use crate::deputy::mirror::Mirror;
+use crate::deputy::mirror::{Fetched, Mirror};
 use crate::shared::journal::Journal;
-use crate::shared::wire::{Chunk, ToHost, Welcome};
+use crate::shared::wire::{Has, ToHost, Welcome};
 
 /// Most bytes that wait for the link before another request is answered, and before a listing is sent that nobody has asked for.
 pub(super) const QUEUED_BYTES_MAX: usize = 4 << 20;
@@ -68,14 +68,21 @@ pub(super) fn answer(deputy: &Deputy, request: Request) -> Result<(), String> {
     excess.map_or(Ok(()), Err)
 }
 
-pub(super) fn send_chunk(deputy: &Deputy, node: NodeId, index: u64, is_awaited: bool) {
+pub(super) fn send_chunk(
+    deputy: &Deputy,
+    (node, index): (NodeId, u64),
+    is_awaited: bool,
+    has: Has,
+) {
     deputy.host.drain_to(QUEUED_BYTES_MAX);
-    let send = |chunk: rustix::io::Result<Chunk>| {
+    let send = |chunk: rustix::io::Result<Fetched>| {
         let is_program = index == 0
             && chunk
                 .as_ref()
                 .is_ok_and(|chunk| libraries::is_program(&chunk.data));
-        let chunk = chunk.map_err(|errno| errno.raw_os_error());
+        let chunk = chunk
+            .map(|chunk| lock(&deputy.sent).offer(chunk, has))
+            .map_err(|errno| errno.raw_os_error());
         deputy.host.send(&ToHost::Chunk { node, index, chunk });
         is_program
     };

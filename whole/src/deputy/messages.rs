@@ -69,7 +69,8 @@ impl Deputy {
                 node,
                 index,
                 is_awaited,
-            } => answers::send_chunk(self, node, index, is_awaited),
+                has,
+            } => answers::send_chunk(self, (node, index), is_awaited, has),
             ToHome::Used(used) => lock(&self.mirror).note_used(&used),
             ToHome::Open(open) => self.with_mirror(|mirror| mirror.hold(&open)),
             ToHome::Stream(id, flow) => self.pass_on(id, flow)?,
@@ -118,6 +119,7 @@ impl Deputy {
             }
             ToHome::LeaveFifo(node) => self.change(|state| state.fifos.leave(node)),
             ToHome::Unpassed => lock(&self.state).has_unpassed = true,
+            ToHome::CacheIsFull => lock(&self.state).has_full_cache = true,
             ToHome::Pong => {}
             ToHome::Ping => self.host.send(&ToHost::Pong),
         }

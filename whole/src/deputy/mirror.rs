@@ -41,6 +41,7 @@ use rustix::io::{Errno, Result};
 use crate::shared::by_proc;
 use crate::shared::journal::Journal;
 use crate::shared::view::OWN_DIRECTORIES;
+pub(crate) use content::Fetched;
 use status::{Identity, Rights, Stamp, Status};
 
 /// Most directories above a file.

@@ -209,6 +209,11 @@ impl<'a> Running<'a> {
         remarks.extend(
             std::mem::take(&mut lock(&deputy.state).has_unpassed).then(|| UNPASSED.to_owned()),
         );
+        if std::mem::take(&mut lock(&deputy.state).has_full_cache) {
+            remarks.push(format!(
+                "the disk with the cache of {host} is full, so files are sent again and again: make room there"
+            ));
+        }
         Some(Outcome {
             remarks,
             exit: ending.exit,

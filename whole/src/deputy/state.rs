@@ -44,6 +44,8 @@ pub(super) struct State {
     pub(super) fifos: fifos::Fifos,
     /// Whether descriptors have been passed that cannot cross, and no job has said so.
     pub(super) has_unpassed: bool,
+    /// Whether the disk of the host's cache has no room, and no job has said so.
+    pub(super) has_full_cache: bool,
     pub(super) addresses: Addresses,
     pub(super) last_job: JobId,
     /// The device of that job's `/dev/shm`.

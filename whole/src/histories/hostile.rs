@@ -178,7 +178,7 @@ fn no_message_reaches_a_file_through_a_link() {
                 5 | 6 => {
                     let index = pick(&mut random, &[0, 0, u64::MAX]);
                     let chunk = mirror.fetch(node(&mut random), index, true);
-                    assert_ne!(chunk.map(|chunk| chunk.data.to_vec()), Ok(b"secret".into()));
+                    assert_ne!(chunk.map(|chunk| chunk.data), Ok(b"secret".into()));
                 }
                 7 => mirror.validate(true),
                 _ => {

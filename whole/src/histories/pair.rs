@@ -294,8 +294,7 @@ impl Pair {
                         let mut chunk = self
                             .at_home(|mirror| mirror.fetch(id, index, true))
                             .map_err(drop)?
-                            .data
-                            .into_vec();
+                            .data;
                         self.deliver(usize::MAX);
                         chunk.resize(CHUNK_BYTES as usize, 0);
                         self.cache

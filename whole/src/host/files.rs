@@ -6,6 +6,8 @@ pub(super) mod chunks;
 pub(super) mod log_sender;
 pub(super) mod mappings;
 pub(super) mod opens;
+mod own_files;
+mod packs;
 mod parking;
 pub(super) mod prefetch;
 mod reads;
@@ -98,7 +100,7 @@ impl Files {
         storage: &Storage,
         home: &Arc<Outbox<ToHome>>,
     ) -> anyhow::Result<Files> {
-        let chunks = Chunks::new(storage, welcome.identity);
+        let chunks = Chunks::new(storage, welcome.identity, home);
         let state = State {
             replica: Replica::new(welcome.root.clone(), welcome.device),
             spools: HashMap::default(),

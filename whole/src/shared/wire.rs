@@ -21,7 +21,7 @@ pub use crate::shared::saved::Summary;
 pub use crate::shared::sockets::{Binding, Endpoint, Kind, News, Notice, Twin};
 
 /// Changes with any of these messages.
-pub const VERSION: u16 = 5;
+pub const VERSION: u16 = 6;
 /// The numbers in the first frame of each lane.
 pub const CONTROL_LANE: u64 = 1;
 pub const LOG_LANE: u64 = 2;
@@ -57,10 +57,31 @@ pub enum Question {
 /// The lock that [`Question::TestLock`] has found, or an errno.
 pub type Answer = Result<Option<Record>, i32>;
 
+/// BLAKE3 of a chunk's bytes.
+pub type Digest = [u8; 32];
+
+/// The bytes of a chunk, or their digest if the host is likely to have them.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Content {
+    Bytes(ByteBuf),
+    Known(Digest),
+}
+
+/// What a host can do with the digest of a chunk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Has {
+    /// It may have the bytes in its cache, if home has sent them before.
+    Cache,
+    /// The same, and its own file of that name has this chunk.
+    Own(Digest),
+    /// It needs the bytes.
+    Nothing,
+}
+
 /// A part of one of home's files.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Chunk {
-    pub data: ByteBuf,
+    pub content: Content,
     /// Whether it may get a name on the host's disk: its file is not private, and its version vouches for it.
     pub may_be_kept: bool,
 }
@@ -128,6 +149,7 @@ pub enum ToHome {
         node: NodeId,
         is_awaited: bool,
         index: u64,
+        has: Has,
     },
     /// See [`replica::Replica::take_used`].
     Used(Vec<NodeId>),
@@ -166,6 +188,8 @@ pub enum ToHome {
     LeaveFifo(NodeId),
     /// A job has passed descriptors that cannot cross.
     Unpassed,
+    /// The disk of the host's cache has no room.
+    CacheIsFull,
     Ping,
     /// Answers [`ToHost::Ping`].
     Pong,

@@ -98,10 +98,11 @@ impl Container {
             node,
             is_awaited,
             index,
+            has: wire::Has::Nothing,
         });
         self.await_message(|message| match message {
             ToHost::Chunk { chunk, .. } => {
-                Some(chunk.is_ok_and(|chunk| chunk.data.starts_with(SECRET)))
+                Some(chunk.is_ok_and(|chunk| matches!(chunk.content, wire::Content::Bytes(data) if data.starts_with(SECRET))))
             }
             _ => None,
         })

@@ -13,7 +13,6 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::{Errno, Result};
 
 use super::Mirror;
-use crate::shared::wire::Chunk;
 
 /// Most files that are held open without the replica's request.
 const OPEN_MAX: usize = 256;
@@ -21,6 +20,13 @@ const OPEN_MAX: usize = 256;
 const KEPT_MAX: usize = 16 << 10;
 /// For so long a file that home has just made or written is held.
 const FRESH_FOR: Duration = Duration::from_secs(3);
+
+/// A chunk that has been read.
+pub(crate) struct Fetched {
+    pub(crate) data: Vec<u8>,
+    /// See [`Chunk::may_be_kept`](crate::shared::wire::Chunk::may_be_kept).
+    pub(crate) may_be_kept: bool,
+}
 
 /// Open files. A job goes on reading them when their names are gone.
 #[derive(Default)]
@@ -148,7 +154,7 @@ impl Mirror {
 
     /// Returns chunk `index` of a file. The replica has to get the updates first: they name its version. A private file
     /// is refused until a call has waited for a part of it.
-    pub(crate) fn fetch(&mut self, id: NodeId, index: u64, is_awaited: bool) -> Result<Chunk> {
+    pub(crate) fn fetch(&mut self, id: NodeId, index: u64, is_awaited: bool) -> Result<Fetched> {
         let is_private = self.is_private(id);
         if is_private && is_awaited {
             self.readers.demanded.insert(id);
@@ -173,8 +179,8 @@ impl Mirror {
             self.readers.recent.insert(id, file);
         }
         // The file may have become private by the change that has just been found.
-        read.map(|(data, is_vouched)| Chunk {
-            data: data.into(),
+        read.map(|(data, is_vouched)| Fetched {
+            data,
             may_be_kept: is_vouched && !is_private && !self.is_private(id),
         })
     }

@@ -1,10 +1,8 @@
 //! The content of home's files, in chunks: in the host's cache, and on their way there.
 
 use std::collections::VecDeque;
-use std::io::Read;
 use std::ops::Range;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Condvar, Mutex, mpsc};
+use std::sync::{Arc, Condvar, Mutex};
 
 use foldhash::HashMap;
 use node::cache::Store;
@@ -13,28 +11,23 @@ use protocol::window::{Requests, Sent};
 use replica::{CHUNK_BYTES, NodeId, Version};
 use sys::thread::lock;
 
+use super::packs::{Key, Packs};
 use super::prefetch::Hint;
-use super::{Files, Parked};
-use crate::shared::wire::{self, Chunk, ToHome};
+use super::{Files, Parked, own_files};
+use crate::shared::clock;
+use crate::shared::outbox::Outbox;
+use crate::shared::wire::{self, Chunk, Content, Digest, Has, ToHome};
 
 /// The latest chunks stay in memory while jobs run, up to so many bytes: the cache may be full or turned off, or not have them yet.
 const RECENT_BYTES: usize = 64 << 20;
-/// Most bytes of them that wait for an idle core, to be written into the cache.
-const UNWRITTEN_BYTES_MAX: usize = RECENT_BYTES * 3 / 4;
-/// An entry of the cache begins with so many bytes of its checksum. After a crash it may have other content.
-const CHECKSUM_BYTES: usize = 8;
 /// What a chunk counts as in the window, beyond its bytes.
 const OVERHEAD_BYTES: u64 = 1024;
 
 /// A file, and the index of one of its chunks.
 pub(crate) type ChunkId = (NodeId, u64);
-type Key = [u8; 32];
 
 pub(crate) struct Chunks {
-    store: Option<Arc<Store>>,
-    /// To the thread that writes into the cache, and the bytes that wait for it.
-    writer: Option<mpsc::Sender<Write>>,
-    unwritten_bytes: Arc<AtomicUsize>,
+    cache: Option<Arc<Packs>>,
     /// Of home.
     identity: [u8; 32],
     pub(crate) fetches: Mutex<Fetches>,
@@ -54,63 +47,39 @@ pub(crate) struct Fetches {
     is_lost: bool,
 }
 
-enum Write {
-    Chunk(Key, Arc<[u8]>),
-    /// It is dropped when all before it are written.
-    Mark(#[expect(dead_code, reason = "only its end counts")] mpsc::Sender<()>),
-}
-
-fn put(store: &Store, key: &Key, data: &[u8]) {
-    store.put(key, &[&checksum(key, data), data].concat());
-}
-
 struct Fetch {
     sent: Sent,
+    /// What the chunk counts as in the window.
+    bytes: u64,
     is_awaited: bool,
+    own: Option<Own>,
     calls: Vec<Parked>,
+}
+
+/// The chunk of the host's own file.
+pub(super) struct Own(Digest, Arc<[u8]>);
+
+impl Own {
+    /// Reads it. Call this under no lock.
+    pub(super) fn of(files: &Files, (id, index): ChunkId, version: &Version) -> Option<Own> {
+        let path = lock(&files.state).replica.path(id);
+        let data = own_files::chunk(&path, version.size, index)?;
+        Some(Own(blake3::hash(&data).into(), data.into()))
+    }
 }
 
 fn weight(data: &Arc<[u8]>) -> usize {
     data.len() + OVERHEAD_BYTES as usize
 }
 
-fn checksum(key: &Key, data: &[u8]) -> [u8; CHECKSUM_BYTES] {
-    use std::hash::{BuildHasher, Hasher};
-    let mut hasher = foldhash::quality::FixedState::with_seed(0).build_hasher();
-    hasher.write(key);
-    hasher.write(data);
-    hasher.finish().to_le_bytes()
-}
-
 impl Chunks {
-    pub(crate) fn new(storage: &Storage, identity: [u8; 32]) -> Chunks {
-        let store = storage
-            .directory
-            .clone()
-            .and_then(|directory| Store::open(directory, storage.bytes_max))
-            .map(Arc::new);
-        let unwritten_bytes = Arc::<AtomicUsize>::default();
-        let start = |store: Arc<Store>| {
-            let ((writer, writes), unwritten_bytes) =
-                (mpsc::channel(), Arc::clone(&unwritten_bytes));
-            let write = move || {
-                // At its own priority it would only take a part of a core from the job.
-                let _ = sys::priority::lower(19);
-                for write in writes {
-                    if let Write::Chunk(key, data) = write {
-                        put(&store, &key, &data);
-                        unwritten_bytes.fetch_sub(weight(&data), Relaxed);
-                    }
-                }
-            };
-            crate::shared::threads::spawn("cache", write)
-                .ok()
-                .map(|()| writer)
-        };
+    pub(crate) fn new(storage: &Storage, identity: [u8; 32], home: &Arc<Outbox<ToHome>>) -> Chunks {
+        let store = (storage.directory.clone())
+            .and_then(|directory| Store::open(directory, storage.bytes_max));
+        let home = Arc::clone(home);
+        let is_full = move || home.send(&ToHome::CacheIsFull);
         Chunks {
-            writer: store.clone().and_then(start),
-            store,
-            unwritten_bytes,
+            cache: store.and_then(|store| Packs::open(store, is_full).ok()),
             identity,
             fetches: Mutex::default(),
             prefetch_due: Condvar::new(),
@@ -119,40 +88,23 @@ impl Chunks {
 
     /// Waits until the cache has all chunks, and frees their memory.
     pub(crate) fn flush(&self) {
-        let (mark, written) = mpsc::channel();
-        // The channel ends when the mark is dropped.
-        let _ = self
-            .writer
-            .as_ref()
-            .map(|writer| writer.send(Write::Mark(mark)).map(|()| written.recv()));
+        self.cache.iter().for_each(|cache| cache.flush());
         let mut fetches = lock(&self.fetches);
         (fetches.recent, fetches.ages, fetches.recent_bytes) = Default::default();
     }
 
-    fn store_later(&self, key: Key, data: &Arc<[u8]>) {
-        match self
-            .writer
-            .as_ref()
-            .filter(|_| self.unwritten_bytes.load(Relaxed) < UNWRITTEN_BYTES_MAX)
-        {
-            Some(writer) => {
-                self.unwritten_bytes.fetch_add(weight(data), Relaxed);
-                // The thread lasts as long as this sender.
-                let _ = writer.send(Write::Chunk(key, Arc::clone(data)));
-            }
-            None => self.store.iter().for_each(|store| put(store, &key, data)),
-        }
-    }
-
     /// Whether a chunk that nobody waits for would be kept.
     pub(crate) fn has_cache(&self) -> bool {
-        self.store.is_some()
+        self.cache.is_some()
     }
 
     fn key(&self, version: &Version, index: u64) -> Key {
         let mut name = Vec::new();
         wire::encode(&(version, index, CHUNK_BYTES), &mut name);
-        blake3::keyed_hash(&self.identity, &name).into()
+        blake3::keyed_hash(&self.identity, &name)
+            .as_bytes()
+            .as_chunks()
+            .0[0]
     }
 
     /// Calls `take` with a chunk, if it is here.
@@ -164,24 +116,10 @@ impl Chunks {
     ) -> Option<T> {
         let key = self.key(version, index);
         let recent = lock(&self.fetches).recent.get(&key).cloned();
-        if let Some(data) = recent {
-            return Some(take(&data));
+        match recent {
+            Some(data) => Some(take(&data)),
+            None => self.cache.as_ref()?.get(&key, take),
         }
-        let store = self.store.as_ref()?;
-        let bytes_max = CHECKSUM_BYTES as u64 + version.size.min(CHUNK_BYTES);
-        let mut entry = Vec::with_capacity(bytes_max as usize);
-        store
-            .get(&key)?
-            .take(bytes_max)
-            .read_to_end(&mut entry)
-            .ok()?;
-        let sound = entry
-            .split_first_chunk()
-            .filter(|(sum, data)| **sum == checksum(&key, data));
-        if sound.is_none() {
-            store.remove(&key);
-        }
-        sound.map(|(_, data)| take(data))
     }
 
     /// Fills `room` with the bytes at `offset`. Returns the indices of the chunks that are missing for that.
@@ -206,21 +144,21 @@ impl Chunks {
     }
 
     /// Adds a chunk to the cache.
-    pub(crate) fn store(&self, version: &Version, index: u64, data: &[u8]) {
-        self.store
-            .iter()
-            .for_each(|store| put(store, &self.key(version, index), data));
+    pub(crate) fn store(&self, version: &Version, index: u64, data: &Arc<[u8]>) {
+        if let Some(cache) = &self.cache {
+            cache.put(
+                self.key(version, index),
+                blake3::hash(data).into(),
+                Some(data),
+            );
+        }
     }
 
-    /// Whether a chunk is in the cache.
-    pub(crate) fn has(&self, version: &Version, index: u64) -> bool {
+    /// Whether a chunk is here.
+    pub(super) fn has(&self, fetches: &Fetches, version: &Version, index: u64) -> bool {
         let key = self.key(version, index);
-        let is_recent = lock(&self.fetches).recent.contains_key(&key);
-        is_recent
-            || self
-                .store
-                .as_ref()
-                .is_some_and(|store| store.get(&key).is_some())
+        fetches.recent.contains_key(&key)
+            || self.cache.as_ref().is_some_and(|cache| cache.has(&key))
     }
 
     pub(crate) fn hint(&self, hint: Hint) {
@@ -243,34 +181,58 @@ impl Chunks {
 }
 
 impl Fetches {
-    /// Asks home for a chunk, unless it is under way. Returns the calls that wait for it, and whether it was asked for now.
-    pub(crate) fn begin(
+    pub(super) fn is_under_way(&self, chunk: ChunkId) -> bool {
+        self.under_way.contains_key(&chunk)
+    }
+
+    /// Asks home for a chunk, unless it is under way. Returns the calls that wait for it.
+    pub(super) fn begin(
         &mut self,
         files: &Files,
         (node, index): ChunkId,
         version: &Version,
+        own: Option<Own>,
         is_awaited: bool,
-    ) -> (&mut Vec<Parked>, bool) {
-        let mut is_new = false;
+    ) -> &mut Vec<Parked> {
         let fetch = self.under_way.entry((node, index)).or_insert_with(|| {
             let bytes = OVERHEAD_BYTES
                 + version
                     .size
                     .saturating_sub(index * CHUNK_BYTES)
                     .min(CHUNK_BYTES);
-            is_new = true;
+            let has = match &own {
+                Some(Own(digest, _)) => Has::Own(*digest),
+                None if files.chunks.has_cache() => Has::Cache,
+                None => Has::Nothing,
+            };
             files.home.send(&ToHome::Fetch {
                 node,
                 index,
                 is_awaited,
+                has,
             });
             Fetch {
-                sent: self.window.begin(bytes, crate::shared::clock::elapsed()),
+                sent: self.window.begin(bytes, clock::elapsed()),
+                bytes,
                 is_awaited,
+                own,
                 calls: Vec::new(),
             }
         });
-        (&mut fetch.calls, is_new)
+        &mut fetch.calls
+    }
+
+    /// Asks for the bytes of a chunk that home has taken for known.
+    fn repeat(&mut self, files: &Files, (node, index): ChunkId, mut fetch: Fetch) {
+        let (is_awaited, has) = (fetch.is_awaited, Has::Nothing);
+        files.home.send(&ToHome::Fetch {
+            node,
+            index,
+            is_awaited,
+            has,
+        });
+        fetch.sent = self.window.begin(fetch.bytes, clock::elapsed());
+        self.under_way.insert((node, index), fetch);
     }
 
     fn remember(&mut self, key: Key, data: &Arc<[u8]>) {
@@ -296,28 +258,36 @@ pub(crate) fn read(
     done: impl FnOnce(Result<Vec<u8>, i32>) + Send + 'static,
 ) {
     loop {
-        let mut missing = match files.read(id, range.clone()) {
+        let missing = match files.read(id, range.clone()) {
             Ok(Err(missing)) => missing,
             Ok(Ok(data)) => return done(Ok(data)),
             Err(errno) => return done(Err(errno)),
         };
+        let with_own = |(version, index)| {
+            let is_new = !lock(&files.chunks.fetches).is_under_way((id, index));
+            (
+                version,
+                index,
+                is_new
+                    .then(|| Own::of(files, (id, index), &version))
+                    .flatten(),
+            )
+        };
+        let mut missing = Vec::from_iter(missing.into_iter().map(with_own));
         let mut fetches = lock(&files.chunks.fetches);
-        missing.retain(|(version, index)| {
-            !fetches
-                .recent
-                .contains_key(&files.chunks.key(version, *index))
-        });
-        let Some((version, last)) = missing.pop() else {
+        missing.retain(|(version, index, _)| !files.chunks.has(&fetches, version, *index));
+        let Some((version, last, own)) = missing.pop() else {
             continue;
         };
         if fetches.is_lost {
             drop(fetches);
             return done(Err(libc::EIO));
         }
-        missing
-            .iter()
-            .for_each(|(version, index)| _ = fetches.begin(files, (id, *index), version, true));
-        let (calls, is_new) = fetches.begin(files, (id, last), &version, true);
+        for (version, index, own) in missing {
+            fetches.begin(files, (id, index), &version, own, true);
+        }
+        let is_new = !fetches.is_under_way((id, last));
+        let calls = fetches.begin(files, (id, last), &version, own, true);
         calls.push(files.park(move |files, answer| match answer {
             Ok(()) => read(files, id, range, done),
             Err(errno) => done(Err(errno)),
@@ -333,30 +303,54 @@ pub(crate) fn read(
 /// Takes in a chunk from home.
 pub(crate) fn arrive(files: &Arc<Files>, (id, index): ChunkId, chunk: Result<Chunk, i32>) {
     let version = lock(&files.state).replica.base(id);
-    let may_be_kept = chunk.as_ref().is_ok_and(|chunk| chunk.may_be_kept);
-    let chunk = chunk
-        .map(|Chunk { data, .. }| Arc::<[u8]>::from(&data[..data.len().min(CHUNK_BYTES as usize)]));
+    let key = version.map(|version| files.chunks.key(&version, index));
+    let cache = files
+        .chunks
+        .cache
+        .as_ref()
+        .zip(key)
+        .filter(|_| chunk.as_ref().is_ok_and(|chunk| chunk.may_be_kept));
+    let own = lock(&files.chunks.fetches)
+        .under_way
+        .get_mut(&(id, index))
+        .and_then(|fetch| fetch.own.take());
+    let (digest, data, crossed) = match chunk.as_ref().map(|chunk| &chunk.content) {
+        Ok(Content::Bytes(data)) => {
+            let data = Arc::<[u8]>::from(&data[..data.len().min(CHUNK_BYTES as usize)]);
+            (
+                cache.map(|_| blake3::hash(&data).into()),
+                Some(Arc::clone(&data)),
+                data.len() as u64,
+            )
+        }
+        Ok(Content::Known(digest)) => (
+            Some(*digest),
+            own.filter(|own| own.0 == *digest).map(|own| own.1),
+            0,
+        ),
+        Err(_) => (None, None, 0),
+    };
+    // Before the fetch ends: otherwise a read would find neither.
+    let is_cached = cache
+        .zip(digest)
+        .is_some_and(|((cache, key), digest)| cache.put(key, digest, data.as_ref()));
     let mut fetches = lock(&files.chunks.fetches);
     let Some(fetch) = fetches.under_way.remove(&(id, index)) else {
         return;
     };
     fetches
         .window
-        .end(fetch.sent, crate::shared::clock::elapsed());
-    let known = version.zip(chunk.as_ref().ok());
-    known.inspect(|(version, data)| fetches.remember(files.chunks.key(version, index), data));
+        .end_after(fetch.sent, OVERHEAD_BYTES + crossed, clock::elapsed());
+    match (key, data) {
+        (Some(key), Some(data)) => fetches.remember(key, &data),
+        (Some(_), None) if chunk.is_ok() && !is_cached => {
+            return fetches.repeat(files, (id, index), fetch);
+        }
+        _ => {}
+    }
     drop(fetches);
     files.chunks.prefetch_due.notify_one();
     // Home withholds a private file until it hears of a call. One that has come meanwhile asks again.
-    let answer = chunk
-        .as_ref()
-        .err()
-        .filter(|_| fetch.is_awaited)
-        .map_or(Ok(()), |errno| Err(*errno));
+    let answer = chunk.err().filter(|_| fetch.is_awaited).map_or(Ok(()), Err);
     fetch.calls.into_iter().for_each(|call| call(files, answer));
-    known.filter(|_| may_be_kept).inspect(|(version, data)| {
-        files
-            .chunks
-            .store_later(files.chunks.key(version, index), data)
-    });
 }

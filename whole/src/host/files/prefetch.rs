@@ -13,7 +13,7 @@ use replica::{CHUNK_BYTES, Kind, Name, NodeId, Place, Replica, Version};
 use sys::thread::lock;
 
 use super::Files;
-use super::chunks::{ChunkId, Fetches};
+use super::chunks::{ChunkId, Fetches, Own};
 use crate::shared::{SUBDIRECTORIES_MAX, threads};
 
 /// Directories above a file whose trees are searched.
@@ -101,9 +101,12 @@ impl Prefetch {
                 }
             }
             if let Some((chunk, version)) = self.next()
-                && !files.chunks.has(&version, chunk.1)
+                && !files
+                    .chunks
+                    .has(&lock(&files.chunks.fetches), &version, chunk.1)
             {
-                lock(&files.chunks.fetches).begin(&files, chunk, &version, false);
+                let own = Own::of(&files, chunk, &version);
+                lock(&files.chunks.fetches).begin(&files, chunk, &version, own, false);
             }
         }
     }

@@ -118,7 +118,7 @@ impl Files {
                     .read(id, range.clone())
                     .is_ok_and(|parts| parts.iter().any(|part| matches!(part, Extent::Spool(..))));
                 if is_written && let Ok(Ok(data)) = self.read(id, range) {
-                    self.chunks.store(&version, index, &data);
+                    self.chunks.store(&version, index, &data.into());
                 }
             }
             self.with(|state| state.replica.evict(id));
