@@ -20,6 +20,8 @@ use crate::shared::wire::{self, Chunk, Content, Digest, Has, ToHome};
 
 /// The latest chunks stay in memory while jobs run, up to so many bytes: the cache may be full or turned off, or not have them yet.
 const RECENT_BYTES: usize = 64 << 20;
+/// The predictor is woken for so many first reads at once.
+const READS_PER_WAKE: usize = 16;
 /// What a chunk counts as in the window, beyond its bytes.
 const OVERHEAD_BYTES: u64 = 1024;
 
@@ -163,8 +165,12 @@ impl Chunks {
 
     pub(crate) fn hint(&self, hint: Hint) {
         if self.has_cache() {
-            lock(&self.fetches).hints.push(hint);
-            self.prefetch_due.notify_one();
+            let is_urgent = !matches!(hint, Hint::Read((_, 0)));
+            let hints = &mut lock(&self.fetches).hints;
+            hints.push(hint);
+            if is_urgent || hints.len() >= READS_PER_WAKE {
+                self.prefetch_due.notify_one();
+            }
         }
     }
 
@@ -260,7 +266,12 @@ pub(crate) fn read(
     loop {
         let missing = match files.read(id, range.clone()) {
             Ok(Err(missing)) => missing,
-            Ok(Ok(data)) => return done(Ok(data)),
+            Ok(Ok(data)) => {
+                files
+                    .chunks
+                    .hint(Hint::Read((id, range.start / CHUNK_BYTES)));
+                return done(Ok(data));
+            }
             Err(errno) => return done(Err(errno)),
         };
         let with_own = |(version, index)| {
