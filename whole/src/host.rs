@@ -245,6 +245,7 @@ fn listen(
                 }
                 ToHost::Update(update) => files.update(update),
                 ToHost::Answered(request) => files.resume(|other| *other == request, Ok(())),
+                ToHost::Checked(round, top) => files::checks::end(files, round, top),
                 ToHost::Acknowledged(seq) => files.acknowledge(seq),
                 ToHost::Chunk { node, index, chunk } => chunks::arrive(files, (node, index), chunk),
                 ToHost::Start { job, spec, now } => order(Order::Start(job, spec, now)),

@@ -23,6 +23,8 @@ pub enum Request {
     List(NodeId),
     /// The present state of the mount that has this file.
     Volume(NodeId),
+    /// The changes in an [unchecked](Update::Unchecked) tree.
+    Check(NodeId),
 }
 
 impl Request {
@@ -30,7 +32,7 @@ impl Request {
     pub fn dir(&self) -> NodeId {
         match self {
             Request::Lookup(place) => place.dir,
-            Request::List(dir) | Request::Volume(dir) => *dir,
+            Request::List(dir) | Request::Volume(dir) | Request::Check(dir) => *dir,
         }
     }
 }
@@ -58,6 +60,8 @@ pub struct Seen {
 /// Home's state, in the order in which home has found it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Update {
+    /// Home has yet to look for changes in the trees of these directories, for the job that starts in this round.
+    Unchecked(u64, Vec<NodeId>),
     /// Names of a directory, and their files.
     Entries {
         /// The directory.

@@ -2,6 +2,7 @@
 
 mod attempts;
 mod attributes;
+mod checks;
 mod lock_names;
 mod locks;
 mod losses;
@@ -84,7 +85,7 @@ pub struct Stat {
     pub mtime: Time,
     pub ctime: Time,
     pub born: Option<Time>,
-    /// Whether it is the root of a mount whose server home has not asked yet.
+    /// Whether it is the root of a mount whose server home has not asked yet, or the top of an unchecked tree.
     pub is_provisional: bool,
 }
 
@@ -98,6 +99,7 @@ pub struct Replica {
     log: Log,
     attempts: attempts::Attempts,
     opens: opens::Opens,
+    checks: checks::Checks,
     /// The last entry that changes each name, until home has applied it.
     pending_names: HashMap<Place, Seq>,
     /// Files whose times are held back, because they are open for writing.
@@ -136,6 +138,7 @@ impl Replica {
             log: Log::default(),
             attempts: attempts::Attempts::default(),
             opens: opens::Opens::default(),
+            checks: checks::Checks::default(),
             pending_names: HashMap::default(),
             unfinished: HashSet::default(),
             settled: HashMap::default(),
@@ -222,7 +225,7 @@ impl Replica {
             mtime: attr.mtime,
             ctime: attr.ctime,
             born: attr.born,
-            is_provisional: self.is_provisional(id),
+            is_provisional: self.is_provisional(id) || self.is_unchecked(id),
         })
     }
 
@@ -233,6 +236,7 @@ impl Replica {
     /// As [`stat`](Self::stat), for a job that touches the file. The root of a mount is known only then.
     pub fn examine(&self, id: NodeId) -> Answer<Stat> {
         match self.volume(id)?.space {
+            Some(_) if self.is_unchecked(id) => Err(Refusal::Miss(Request::Check(id))),
             Some(_) => self.stat(id),
             None => Err(Refusal::Miss(Request::Volume(id))),
         }
@@ -360,9 +364,12 @@ impl Replica {
         };
         let former = directory.get(place.name.as_bytes()).flatten();
         directory.set(&place.name, id);
-        if let Some(node) = id.and_then(|id| self.nodes.get_mut(&id)) {
+        if let Some((id, node)) = id.and_then(|id| Some((id, self.nodes.get_mut(&id)?))) {
             node.names += 1;
-            node.place = Some(place.clone());
+            let former = node.place.replace(place.clone());
+            if node.directory.is_some() && former.is_some_and(|former| former != *place) {
+                self.note_moved(id);
+            }
         }
         if let Some((id, node)) = former.and_then(|id| Some((id, self.nodes.get_mut(&id)?))) {
             node.names -= 1;

@@ -90,6 +90,8 @@ fn campaign_on_sshfs() {
             "versions::an_edit_by_another_link",
             // Its times are whole seconds, so the native run of make goes wrong.
             "files::a_build_is_right",
+            // No host keeps its contents, and its times hide a write through a mapping.
+            "scale::",
             // Home holds its new files open only on local file systems.
             "watchers::a_file_that_is_saved_twice",
         ],

@@ -13,6 +13,7 @@ mod locks;
 mod looks;
 mod mounts;
 mod network;
+mod scale;
 mod secrets;
 mod terminal;
 mod versions;

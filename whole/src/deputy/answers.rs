@@ -53,6 +53,11 @@ pub(super) fn is_in_use(deputy: &Deputy) -> bool {
 /// An error says why the host is given up.
 pub(super) fn answer(deputy: &Deputy, request: Request) -> Result<(), String> {
     deputy.host.drain_to(QUEUED_BYTES_MAX);
+    if let Request::Check(top) = request {
+        let tell = |(round, top)| deputy.host.send(&ToHost::Checked(round, top));
+        deputy.with_mirror_then(|mirror| mirror.check(top), tell);
+        return Ok(());
+    }
     let excess = deputy.with_mirror(|mirror| {
         // The container's init looks its mount points up.
         match is_in_use(deputy) || request.dir() == NodeId::ROOT {

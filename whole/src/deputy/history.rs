@@ -5,11 +5,15 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use node::history::Histories;
+use sys::thread::lock;
 
+use super::Deputy;
 use crate::shared::job::Spec;
 
 /// Most bytes for one command.
 const BYTES_MAX: usize = 4 << 20;
+/// Directories that are listed under the mirror's lock at a time.
+const AT_ONCE: usize = 16;
 
 /// The record of one program in one directory.
 pub(super) struct History {
@@ -27,7 +31,32 @@ impl History {
         })
     }
 
-    pub(super) fn read(&self) -> Vec<PathBuf> {
+    /// Sends those listings, unless the container has had this command before.
+    pub(super) fn replay(&self, deputy: &Deputy) {
+        if lock(&deputy.state).histories.contains_key(&self.key) {
+            return;
+        }
+        for some in self.read().chunks(AT_ONCE) {
+            deputy.with_mirror(|mirror| {
+                some.iter()
+                    .for_each(|directory| _ = mirror.list_along(directory))
+            });
+        }
+    }
+
+    /// Records the directories that jobs have used, unless no file has been added since this command's last run.
+    pub(super) fn record(&self, deputy: &Deputy) {
+        let mirror = lock(&deputy.mirror);
+        let used = mirror.used_files();
+        let before = lock(&deputy.state).histories.insert(self.key, used);
+        if before != Some(used) {
+            let directories = mirror.used_directories();
+            drop(mirror);
+            self.write(&directories);
+        }
+    }
+
+    fn read(&self) -> Vec<PathBuf> {
         let bytes = self.all.load(&self.key).unwrap_or_default();
         bytes
             .split(|byte| *byte == 0)
@@ -36,7 +65,7 @@ impl History {
             .collect()
     }
 
-    pub(super) fn write(&self, directories: &[PathBuf]) {
+    fn write(&self, directories: &[PathBuf]) {
         let paths = directories.iter().map(|path| path.as_os_str().as_bytes());
         let mut bytes = Vec::from_iter(paths).join(&0);
         // A part is as good as a shorter list.

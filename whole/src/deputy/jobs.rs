@@ -148,18 +148,11 @@ fn run(
     let Some((id, streams)) = start(deputy, client, spec, linger, files)? else {
         return Ok(());
     };
-    let remembered = history.as_ref().map(History::read).unwrap_or_default();
-    for some in remembered.chunks(16) {
-        deputy.with_mirror(|mirror| {
-            some.iter()
-                .for_each(|directory| _ = mirror.list_along(directory))
-        });
-    }
+    // Without the thread the job asks for each tree that it enters.
+    let _ = deputy.start("check", move |deputy| super::watcher::check(deputy, id));
+    history.iter().for_each(|history| history.replay(deputy));
     let told = Running::new(deputy, client, id, streams, before).conclude(&directory);
-    let used = lock(&deputy.mirror).used_directories();
-    if let Some(history) = history.filter(|_| used != remembered) {
-        history.write(&used);
-    }
+    history.iter().for_each(|history| history.record(deputy));
     told
 }
 
@@ -197,11 +190,13 @@ fn start(
         shared_memory
             .into_iter()
             .for_each(|directory| mirror.set_shared_memory(directory.into()));
-        mirror.validate(is_about_saved || lock(&deputy.state).jobs.is_empty());
+        mirror.validate(
+            &directory,
+            is_about_saved || lock(&deputy.state).jobs.is_empty(),
+        );
         likely
             .iter()
             .for_each(|directory| mirror.list_along_locally(directory));
-        mirror.list_along(&directory);
         mirror.announce_mounts();
     };
     // Under the mirror's lock, so that the host gets jobs in the order of their ids.

@@ -5,6 +5,7 @@
 mod access;
 mod attempts;
 mod attributes;
+mod audits;
 mod compare;
 mod conflicts;
 mod content;
@@ -117,6 +118,7 @@ pub(crate) struct Mirror {
     orphans: HashSet<NodeId>,
     open_directories: HashMap<NodeId, Arc<OwnedFd>>,
     watches: watch::Watches,
+    audits: audits::Audits,
     prefetch: listing::Prefetch,
     readers: content::Readers,
     applying: log::Applying,
@@ -163,6 +165,7 @@ impl Mirror {
             orphans: HashSet::default(),
             open_directories: HashMap::default(),
             watches: watch::Watches::new(),
+            audits: audits::Audits::default(),
             prefetch: listing::Prefetch::default(),
             readers: content::Readers::default(),
             applying: log::Applying::default(),
@@ -307,7 +310,15 @@ impl Mirror {
                 self.orphans.insert(former);
             }
         }
-        if let Some(known) = id.and_then(|id| self.nodes.get_mut(&id)) {
+        if let Some((id, known)) = id.and_then(|id| Some((id, self.nodes.get_mut(&id)?))) {
+            if known
+                .names
+                .last()
+                .or(known.former.as_ref())
+                .is_some_and(|last| last != place)
+            {
+                self.audits.note_named(id, known.listing.is_some());
+            }
             known.names.reserve_exact(1);
             known.names.push(place.clone());
         }
@@ -343,7 +354,7 @@ impl Mirror {
             self.by_identity.insert(status.identity, id);
         }
         if status.has_aliases() {
-            self.watches.audited.insert(id);
+            self.audits.add(id);
         }
         id
     }
@@ -385,6 +396,7 @@ impl Mirror {
                 self.by_identity.remove(&identity);
             }
             self.watches.forget(id);
+            self.audits.forget(id);
             self.doubts.remove(&id);
             self.readers.close(id);
             self.finish_file(id);

@@ -47,6 +47,8 @@ pub(super) struct State {
     /// Whether the disk of the host's cache has no room, and no job has said so.
     pub(super) has_full_cache: bool,
     pub(super) addresses: Addresses,
+    /// For the key of each command that has run, the number of used files when its history was written.
+    pub(super) histories: HashMap<[u8; 32], usize>,
     pub(super) last_job: JobId,
     /// The device of that job's `/dev/shm`.
     pub(super) shared_memory: Option<u64>,

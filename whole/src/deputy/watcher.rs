@@ -9,7 +9,9 @@ use sys::thread::lock;
 
 use super::Deputy;
 use super::answers::{QUEUED_BYTES_MAX, is_in_use};
+use super::mirror::Mirror;
 use crate::shared::threads;
+use crate::shared::wire::{JobId, ToHost};
 
 /// Home's changes are gathered for this long.
 const GATHER: Duration = Duration::from_millis(8);
@@ -18,6 +20,24 @@ const GATHER: Duration = Duration::from_millis(8);
 const PATROL_EVERY: Duration = Duration::from_secs(1);
 
 const PATROL_PART: u32 = 50;
+/// The time between two checks. The lock is not fair: without it answers would wait for all of them.
+const PAUSE: Duration = Duration::from_micros(20);
+
+/// Checks the trees that a job's start has left, as long as that `job` runs.
+pub(super) fn check(deputy: &Deputy, job: JobId) {
+    let runs = || {
+        lock(&deputy.state)
+            .jobs
+            .get(&job)
+            .is_some_and(|job| job.ending.is_none())
+    };
+    let tell = |checked: Option<_>| {
+        checked.map(|(round, top)| deputy.host.send(&ToHost::Checked(round, top)))
+    };
+    while runs() && deputy.with_mirror_then(Mirror::check_next, tell).is_some() {
+        std::thread::sleep(PAUSE);
+    }
+}
 
 /// Tells the host of home's changes, while it has processes.
 pub(super) fn watch(deputy: &Arc<Deputy>) {

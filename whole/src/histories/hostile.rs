@@ -180,7 +180,7 @@ fn no_message_reaches_a_file_through_a_link() {
                     let chunk = mirror.fetch(node(&mut random), index, true);
                     assert_ne!(chunk.map(|chunk| chunk.data), Ok(b"secret".into()));
                 }
-                7 => mirror.validate(true),
+                7 => mirror.validate("".as_ref(), true),
                 _ => {
                     let outside = outside.path().as_os_str().as_encoded_bytes();
                     let changes = Vec::from_iter((0..4).map(|_| change(&mut random, outside)));

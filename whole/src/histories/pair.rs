@@ -217,7 +217,7 @@ impl Pair {
         let used = self.replica.take_used();
         self.at_home(|mirror| {
             mirror.note_used(&used);
-            mirror.validate(true);
+            mirror.validate("".as_ref(), true);
         });
         self.deliver(usize::MAX);
         self.drain();

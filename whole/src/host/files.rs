@@ -2,6 +2,7 @@
 //! home is parked.
 
 mod barriers;
+pub(super) mod checks;
 pub(super) mod chunks;
 pub(super) mod log_sender;
 pub(super) mod mappings;

@@ -284,6 +284,13 @@ impl Jobs {
             .is_some();
         self.services.saver.note_job(spec, is_lone);
         self.invalidate();
+        // A daemon of an earlier job may work for this one.
+        if self
+            .files
+            .with(|state| state.is_busy && state.replica.has_unchecked())
+        {
+            super::files::checks::await_around(&self.files, &self.services.processes.held());
+        }
         clock::await_time(ClockId::CLOCK_REALTIME, now)
             .map_err(|seconds| anyhow::anyhow!(clock::complaint(-seconds)))?;
         let (socket, of_leader) = UnixStream::pair()?;

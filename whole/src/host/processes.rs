@@ -141,6 +141,17 @@ impl Processes {
         })
     }
 
+    /// Returns the inode numbers of all that processes can reach without a path from the root.
+    pub(super) fn held(self: &Arc<Self>) -> HashSet<u64> {
+        let (mut held, devices) = (self.open_files(None).all, self.files.kernel.devices());
+        held.extend(self.links(None, libc::S_IFDIR).map(|(_, ino)| ino));
+        let links = self
+            .directories()
+            .flat_map(|(_, directory)| ["/cwd", "/root"].map(|link| format!("{directory}{link}")));
+        held.extend(links.filter_map(|link| inode_behind(link.as_ref(), libc::S_IFDIR, &devices)));
+        held
+    }
+
     /// Returns the named pipes that have descriptors, each with whether one of those reads.
     pub(super) fn fifos(&self) -> HashMap<NodeId, bool> {
         let mut found = HashMap::default();

@@ -105,6 +105,8 @@ pub enum ToHost {
     Update(Update),
     /// The updates before have answered this request.
     Answered(Request),
+    /// The updates before have all changes in an [unchecked](Update::Unchecked) tree of this round, or in all.
+    Checked(u64, Option<NodeId>),
     /// One more [`Batch`] is applied, and the updates before have all that it has caused.
     Acknowledged(Seq),
     /// Answers [`ToHome::Fetch`], with the bytes or an errno.

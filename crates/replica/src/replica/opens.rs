@@ -29,6 +29,15 @@ impl Replica {
         }
     }
 
+    /// Returns the files that may have these inode numbers.
+    pub(super) fn shown_as(&self, inodes: &HashSet<u64>) -> impl Iterator<Item = NodeId> {
+        // The kernel shows the id until it has asked for the attributes.
+        inodes
+            .iter()
+            .flat_map(|ino| [self.opens.shown.get(ino).copied(), Some(NodeId(*ino))])
+            .flatten()
+    }
+
     /// Whether jobs have looked up a file since [`take_used`](Self::take_used).
     pub fn has_newly_used(&self) -> bool {
         !self.newly_used.is_empty()
@@ -37,16 +46,12 @@ impl Replica {
     /// Takes in the inode numbers of open files. Returns the files that home has to hold open, if that is news.
     /// `is_complete`: no other file is open.
     pub fn note_open(&mut self, inodes: &HashSet<u64>, is_complete: bool) -> Option<Vec<NodeId>> {
-        // The kernel shows the id until it has asked for the attributes.
-        let ids = inodes
-            .iter()
-            .flat_map(|ino| [self.opens.shown.get(ino).copied(), Some(NodeId(*ino))]);
         let needs_home = |id: &NodeId| {
             self.nodes
                 .get(id)
                 .is_some_and(|node| node.lookups > 0 && node.needs_home())
         };
-        let mut open = HashSet::from_iter(ids.flatten().filter(needs_home));
+        let mut open = HashSet::from_iter(self.shown_as(inodes).filter(needs_home));
         if !is_complete {
             open.extend(&self.opens.told);
         }

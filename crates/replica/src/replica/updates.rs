@@ -70,6 +70,7 @@ impl Replica {
             }
             Update::Volume(mount, volume) => self.update_volume(mount, volume),
             Update::Attempted(seq, verdict) => self.conclude_attempt(seq, verdict),
+            Update::Unchecked(round, tops) => self.begin_checks(round, tops),
             Update::Unlisted(..) | Update::Mounts(_) | Update::Events(_) => {}
         }
     }

@@ -100,9 +100,9 @@ impl Mirror {
         };
         let former = std::mem::replace(&mut known.stamp, status.stamp);
         let has_new_mode = std::mem::replace(&mut known.mode, status.mode) != status.mode;
-        self.watches
-            .audited
-            .extend(status.has_aliases().then_some(id));
+        if status.has_aliases() {
+            self.audits.add(id);
+        }
         if self.applying.is_changing(id) {
             return;
         }

@@ -47,6 +47,7 @@ impl Mirror {
         let answered = match request {
             Request::Lookup(place) => self.answer_lookup(place).map(|()| self.plan_prefetch(dir)),
             Request::List(_) => self.answer_list(dir).map(|()| self.plan_prefetch(dir)),
+            Request::Check(_) => Err(Errno::INVAL),
             Request::Volume(_) => self.touch(dir).and_then(|()| self.describe_mount(dir)),
         };
         self.updates.extend(
@@ -230,12 +231,17 @@ impl Mirror {
         }
     }
 
+    /// Returns the number of files that jobs have used.
+    pub(crate) fn used_files(&self) -> usize {
+        self.audits.all.len()
+    }
+
     /// Returns the paths of the directories that jobs have used.
     pub(crate) fn used_directories(&self) -> Vec<std::path::PathBuf> {
         let is_listed = |id: &&NodeId| self.listing(**id).is_ok_and(|listing| listing.is_complete);
         let mut paths = Vec::from_iter(
-            self.watches
-                .audited
+            self.audits
+                .all
                 .iter()
                 .filter(is_listed)
                 .map(|id| self.path(*id)),

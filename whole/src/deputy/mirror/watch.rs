@@ -30,9 +30,7 @@ pub(super) struct Watches {
     /// Directories without a watch, and those that another machine can change.
     unwatched: HashSet<NodeId>,
     remote: HashSet<NodeId>,
-    /// The files that jobs have used. A directory's watch misses writes through mappings, and by names elsewhere.
-    pub(super) audited: HashSet<NodeId>,
-    /// Those of them that the user may write, and that have no watch of their own.
+    /// The files that jobs have used, that the user may write, and that have no watch of their own.
     exposed: HashSet<NodeId>,
 }
 
@@ -57,7 +55,6 @@ impl Watches {
             directories: 0,
             unwatched: HashSet::default(),
             remote: HashSet::default(),
-            audited: HashSet::default(),
             exposed: HashSet::default(),
         }
     }
@@ -72,7 +69,6 @@ impl Watches {
     }
 
     pub(super) fn forget(&mut self, id: NodeId) {
-        self.audited.remove(&id);
         self.exposed.remove(&id);
     }
 
@@ -130,7 +126,7 @@ impl Mirror {
 
     pub(super) fn audit(&mut self, id: NodeId) {
         if let Some(known) = self.nodes.get(&id) {
-            self.watches.audited.insert(id);
+            self.audits.add(id);
             let is_exposed =
                 known.identity.kind == Kind::File && known.is_writable && known.watch.is_none();
             self.watches.exposed.extend(is_exposed.then_some(id));
@@ -251,17 +247,14 @@ impl Mirror {
         self.announce_mounts();
     }
 
-    /// Tells the replica all that has changed. `is_lone`: no job is running.
-    pub(crate) fn validate(&mut self, is_lone: bool) {
+    /// Tells the replica all that has changed, or where that is [still to be checked](super::audits), for a job that works in `directory`. `is_lone`: no job is running.
+    pub(crate) fn validate(&mut self, directory: &std::path::Path, is_lone: bool) {
         self.catch_up();
         self.relist(Vec::from_iter(
             self.watches.unwatched.union(&self.watches.remote).copied(),
         ));
-        let with_parent = |id: &NodeId| Some((self.nodes.get(id)?.names.last()?.dir, *id));
-        let mut audited = Vec::from_iter(self.watches.audited.iter().filter_map(with_parent));
-        audited.sort_unstable();
-        // An error has been told as a change of the file or of a directory above it, or the job meets it again.
-        audited.into_iter().for_each(|(_, id)| _ = self.restat(id));
+        let directory = self.list_along(directory);
+        self.begin_checks(directory);
         self.resolve_doubts(|_| true);
         self.describe_mounts();
         if is_lone {
