@@ -114,9 +114,10 @@ fn changes_are_fetched_after_a_reboot_of_home() {
     );
     assert_eq!(
         said.stderr,
-        "mosexec: the changes of 1 file are fetched from h2\n"
+        "mosexec: the changes of 1 file are fetched from h2\n\
+         mosexec: a job that has lost its home still runs on h2: its later changes need another --fetch\n"
     );
-    assert_eq!(said.ok() + &site.sh(2, "! pgrep sleep"), "");
+    assert_eq!(said.ok() + &site.sh(2, "pgrep -cf '^sleep 1000'"), "1\n");
 }
 
 #[test]
