@@ -309,3 +309,15 @@ fn an_fsync_fails_if_home_cannot_write_the_file() {
     );
     assert_eq!(said.stdout, "1\n1\n", "{said:?}");
 }
+
+/// So many writers keep the file server busy that some are within open(2) when they are told to stop.
+#[test]
+fn a_file_that_a_job_is_just_truncating_when_mosexec_is_killed_is_dated_back() {
+    let said = run(r#"for round in {1..8}; do
+            mkdir $round; $W sh -c "for n in \$(seq 4); do while :; do echo whole > $round/\$n; done & done; wait" & job=$!
+            await "[ \$(ls $round | wc -l) = 4 ]"; kill -9 $job; wait $job 2> /dev/null
+            await "! pgrep -f '^sh -c for n' > /dev/null"; $W true 2> /dev/null
+        done
+        mosctl containers --end; find [1-8] -type f -size 0 -newermt 1971-01-01"#);
+    assert_eq!(said.ok(), "");
+}

@@ -373,6 +373,7 @@ fn follow(
     let exit = loop {
         match local::receive(leader) {
             Ok((Report::Abandoned(group), _)) => {
+                services.processes.await_stop(group);
                 incomplete = keeper.being_written(Some(group));
                 // The next receive finds the leader's end.
                 let _ = local::send(leader, &(), &[]);

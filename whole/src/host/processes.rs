@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use foldhash::{HashMap, HashSet};
 use node::api::job::{PROCESSES_MAX, TEXT_BYTES_MAX};
@@ -23,6 +23,8 @@ use crate::shared::wire::Process;
 const TICK: Duration = Duration::from_millis(10);
 /// How long the mappings are waited for. A process that waits for the replica can keep them from being read.
 const MAPPINGS_WITHIN: Duration = Duration::from_secs(1);
+/// How long a stop is waited for. A call that waits for a silent home puts it off.
+const STOPS_WITHIN: Duration = Duration::from_secs(2);
 
 pub(super) struct Processes {
     proc: File,
@@ -108,6 +110,27 @@ impl Processes {
         };
         let all = self.directories().map(|(_, directory)| directory);
         all.filter(move |directory| group.is_none() || group_of(directory) == group)
+    }
+
+    /// Waits until all threads of a process `group` that has got SIGSTOP have stopped. Each finishes its call before
+    /// that, and open(2) truncates a file before it has a descriptor for it.
+    pub(super) fn await_stop(&self, group: i32) {
+        let runs = |directory: String| {
+            let mut threads = proc_text::numbers_in(format!("{directory}/task"))
+                .into_iter()
+                .flatten();
+            threads.any(|thread: i32| {
+                let text =
+                    proc_text::read(format!("{directory}/task/{thread}/stat")).unwrap_or_default();
+                Stat::of(&text)
+                    .get(Field::State)
+                    .is_some_and(|state: char| !"TtZX".contains(state))
+            })
+        };
+        let since = Instant::now();
+        while self.directories_of(Some(group)).any(runs) && since.elapsed() < STOPS_WITHIN {
+            std::thread::sleep(TICK / 10);
+        }
     }
 
     /// Returns the files that have descriptors, in all processes or in one `group`. It sends the replica no request.
