@@ -7,6 +7,7 @@
 //! | `census.rs` | the further jobs in `bench/census/`, and their table |
 //! | `width.rs` | a laptop and a large server, and their table |
 //! | `whole.rs` | whole jobs, and their tables |
+//! | `edit_loop.rs` | editing in a large tree, beside rsync |
 //! | `account.rs` | where the time of each core goes |
 //! | `serial.rs` | what more cores do not speed up |
 //! | `ideal.rs` | placement at no cost: the yardstick |
@@ -17,6 +18,7 @@
 
 mod account;
 mod census;
+mod edit_loop;
 mod figures;
 mod ideal;
 mod job;
@@ -52,6 +54,7 @@ struct Options {
     #[arg(default_values_if("server", "true", ["linux", "leveldb", "ripgrep", "go", "pytest", "search", "pool"]))]
     #[arg(default_values_if("width", "true", ["linux", "ripgrep", "pytest", "pool"]))]
     #[arg(default_values_if("whole", "true", ["ripgrep", "linux", "pytest", "vitest", "uv", "dune", "javac", "torch", "snakemake", "pip"]))]
+    #[arg(default_value_if("edits", "true", "tree"))]
     jobs: Vec<String>,
     /// Sizes of clusters. Two nodes have a core each and a cable, more have a part of a core each and a switch
     #[arg(long, value_delimiter = ',', default_value = "2,8", value_parser = clap::value_parser!(u8).range(2..=64))]
@@ -76,14 +79,19 @@ struct Options {
     /// Instead, a laptop and such a server of one core each, under --whole. Jobs are those of bench/real and of bench/census
     #[arg(long, conflicts_with_all = ["nodes", "percent", "server", "census", "width", "ways", "turns", "figures"])]
     whole: bool,
+    /// Instead, the same two machines edit and build in a large tree, under --whole and by rsync. A slow line is
+    /// --cable 30,20,100
+    #[arg(long = "loop", conflicts_with_all = ["jobs", "nodes", "percent", "server", "census", "width", "whole", "ways", "turns", "figures"])]
+    edits: bool,
     /// With --census or --whole: record both cores with perf, and print where their time has gone
     #[arg(long)]
     account: bool,
-    /// The cable between two machines; with --server, --whole or --width the default is 10,200
+    /// The cable between two machines; with --server, --whole, --loop or --width the default is 10,200
     #[arg(long, value_name = "MS,MBIT", default_value = "0.2,1000")]
     #[arg(
         default_value_if("server", "true", "10,200"),
         default_value_if("whole", "true", "10,200"),
+        default_value_if("edits", "true", "10,200"),
         default_value_if("width", "true", "10,200")
     )]
     cable: Shape,
@@ -188,6 +196,11 @@ fn bench(options: &Options) -> Result<()> {
     let jobs = Vec::from_iter(jobs.collect::<Result<Vec<_>>>()?.into_iter().flatten());
     if options.prepare {
         return Ok(());
+    }
+    if options.edits {
+        return jobs
+            .iter()
+            .try_for_each(|job| edit_loop::measure(job, options.cable));
     }
     let mut are_right = !options.whole || whole::measure(&jobs, options.cable, options)?;
     are_right &= !options.census || census::measure(&jobs, options)?;
