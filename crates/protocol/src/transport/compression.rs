@@ -1,4 +1,4 @@
-//! Compression of large payloads, by the method with which they arrive soonest: none, LZ4 or zstd.
+//! Compression of large payloads, by the method with which they arrive soonest: none, LZ4, or zstd at one of two levels.
 //!
 //! That depends on the connection and on the content, and both change. So three figures are
 //! measured as frames are sent: the time to transfer a byte, the time to compress it, and the
@@ -33,22 +33,31 @@ const CPU_PRICE: f64 = 0.5;
 /// Weight of what was just measured, against what was measured before.
 const WEIGHT: f64 = 0.25;
 const ZSTD_LEVEL: i32 = 1;
+const TIGHT_LEVEL: i32 = 6;
 
 /// Bytes of the length and the method.
 const HEADER_BYTES: usize = 5;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Method {
-    Lz4 = 0,
-    Zstd = 1,
+    Lz4,
+    Zstd,
+    /// zstd at a higher level, for a line such as a home has.
+    Tight,
 }
 
 impl Method {
+    /// The number of its format.
+    fn number(self) -> u8 {
+        u8::from(self != Method::Lz4)
+    }
+
     /// Its usual time and remaining size, relative to those of LZ4.
     fn factors(self) -> (f64, f64) {
         match self {
             Method::Lz4 => (1.0, 1.0),
             Method::Zstd => (2.0, 0.7),
+            Method::Tight => (8.0, 0.6),
         }
     }
 }
@@ -78,10 +87,10 @@ impl Chooser {
             // The link carries one frame while the next is packed.
             (packing * slower).max(left * smaller * plain) + CPU_PRICE * packing * slower
         };
-        let best = match time(Method::Zstd) < time(Method::Lz4) {
-            true => Method::Zstd,
-            false => Method::Lz4,
-        };
+        let faster = |one, other| if time(other) < time(one) { other } else { one };
+        let best = [Method::Zstd, Method::Tight]
+            .into_iter()
+            .fold(Method::Lz4, faster);
         self.plain = match time(best) < plain || self.plain >= FRAMES_BETWEEN_TRIES {
             true => 0,
             false => self.plain + 1,
@@ -144,13 +153,17 @@ impl Packer {
         let room = &mut self.packed[at..];
         let block = match method {
             Method::Lz4 => compress_into_with_table(payload, room, &mut self.table).ok(),
-            Method::Zstd => {
-                self.zstd = self
-                    .zstd
-                    .take()
-                    .or_else(|| Compressor::new(ZSTD_LEVEL).ok());
-                let zstd = self.zstd.as_mut();
-                zstd.and_then(|zstd| zstd.compress_to_buffer(payload, room).ok())
+            Method::Zstd | Method::Tight => {
+                let level = if method == Method::Tight {
+                    TIGHT_LEVEL
+                } else {
+                    ZSTD_LEVEL
+                };
+                self.zstd = self.zstd.take().or_else(|| Compressor::new(level).ok());
+                self.zstd.as_mut().and_then(|zstd| {
+                    zstd.set_compression_level(level).ok()?;
+                    zstd.compress_to_buffer(payload, room).ok()
+                })
             }
         };
         let packed_bytes = HEADER_BYTES + block.unwrap_or(bytes);
@@ -161,7 +174,7 @@ impl Packer {
         }
         // At most PAYLOAD_BYTES_MAX.
         self.packed[start..at - 1].copy_from_slice(&(bytes as u32).to_le_bytes());
-        self.packed[at - 1] = method as u8;
+        self.packed[at - 1] = method.number();
         self.packed.truncate(start + packed_bytes);
         std::mem::swap(buffer, &mut self.packed);
         true
@@ -189,8 +202,10 @@ pub fn unpack(packed: &[u8], out: &mut Vec<u8>) -> Result<(), LaneError> {
     }
     out.resize(bytes, 0);
     let unpacked = match method {
-        _ if method == Method::Lz4 as u8 => decompress_into(block, out).ok(),
-        _ if method == Method::Zstd as u8 => decompress_to_buffer(block, out.as_mut_slice()).ok(),
+        _ if method == Method::Lz4.number() => decompress_into(block, out).ok(),
+        _ if method == Method::Zstd.number() => {
+            decompress_to_buffer(block, out.as_mut_slice()).ok()
+        }
         _ => None,
     };
     match unpacked == Some(bytes) {
@@ -207,7 +222,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn compressed_payloads_are_restored(method in prop::sample::select(&[Method::Lz4, Method::Zstd]), start in 0usize..40, runs in prop::collection::vec((any::<u8>(), 1usize..3000), 0..40)) {
+        fn compressed_payloads_are_restored(method in prop::sample::select(&[Method::Lz4, Method::Zstd, Method::Tight]), start in 0usize..40, runs in prop::collection::vec((any::<u8>(), 1usize..3000), 0..40)) {
             let payload: Vec<u8> = runs.iter().flat_map(|(byte, count)| std::iter::repeat_n(*byte, *count)).collect();
             let mut buffer = vec![7; start];
             buffer.extend_from_slice(&payload);
@@ -254,8 +269,10 @@ mod tests {
         // The socket's buffer hides that the link is slower still.
         chooser.note_rate(25_000_000);
         assert_eq!(chooser.choose(), Some(Method::Zstd));
+        chooser.note_rate(2_500_000);
+        assert_eq!(chooser.choose(), Some(Method::Tight));
         // The content no longer compresses.
-        chooser.note_packed(Method::Zstd, ms(4), bytes, 1.0);
+        chooser.note_packed(Method::Tight, ms(16), bytes, 1.0);
         assert_eq!(chooser.choose(), None);
     }
 }
