@@ -243,6 +243,8 @@ impl Deputy {
         then: impl FnOnce(T) -> U,
     ) -> U {
         let mut mirror = lock(&self.mirror);
+        // Reads of content leave them open.
+        mirror.close_directories();
         let result = act(&mut mirror);
         mirror
             .finish()

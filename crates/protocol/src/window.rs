@@ -127,6 +127,11 @@ impl Requests {
         self.in_flight < self.bytes()
     }
 
+    /// Whether a quarter of the window is free: enough for requests that share their frames.
+    pub fn has_room_for_many(&self) -> bool {
+        4 * self.in_flight < 3 * self.bytes()
+    }
+
     /// Records a request that moves so many `bytes`, in either direction.
     pub fn begin(&mut self, bytes: u64, now: Duration) -> Sent {
         self.in_flight += bytes;

@@ -10,7 +10,7 @@ use rustix::io::Errno;
 use sys::thread::lock;
 
 use super::{Deputy, Setup, libraries};
-use crate::deputy::mirror::{Fetched, Mirror};
+use crate::deputy::mirror::Mirror;
 use crate::shared::journal::Journal;
 use crate::shared::wire::{Has, ToHost, Welcome};
 
@@ -73,6 +73,7 @@ pub(super) fn answer(deputy: &Deputy, request: Request) -> Result<(), String> {
     excess.map_or(Ok(()), Err)
 }
 
+/// Answers a request for a chunk. Its neighbours mostly follow, so call [`pause`] when no request waits.
 pub(super) fn send_chunk(
     deputy: &Deputy,
     (node, index): (NodeId, u64),
@@ -80,27 +81,36 @@ pub(super) fn send_chunk(
     has: Has,
 ) {
     deputy.host.drain_to(QUEUED_BYTES_MAX);
-    let send = |chunk: rustix::io::Result<Fetched>| {
-        let is_program = index == 0
-            && chunk
-                .as_ref()
-                .is_ok_and(|chunk| libraries::is_program(&chunk.data));
-        let chunk = chunk
-            .map(|chunk| lock(&deputy.sent).offer(chunk, has))
-            .map_err(|errno| errno.raw_os_error());
-        deputy.host.send(&ToHost::Chunk { node, index, chunk });
-        is_program
-    };
-    let read = |mirror: &mut Mirror| {
-        is_in_use(deputy).then_some(()).ok_or(Errno::ACCESS)?;
-        if is_awaited && index == 0 {
-            mirror.plan_prefetch(node);
-        }
-        mirror.fetch(node, index, is_awaited)
-    };
-    if deputy.with_mirror_then(read, send) && is_awaited {
+    let mut mirror = lock(&deputy.mirror);
+    let is_allowed = is_in_use(deputy).then_some(()).ok_or(Errno::ACCESS);
+    if is_allowed.is_ok() && is_awaited && index == 0 {
+        mirror.plan_prefetch(node);
+    }
+    let fetched = is_allowed.and_then(|()| mirror.fetch(node, index, is_awaited));
+    let is_program = index == 0
+        && fetched
+            .as_ref()
+            .is_ok_and(|chunk| libraries::is_program(&chunk.data));
+    let chunk = fetched
+        .map(|chunk| lock(&deputy.sent).offer(chunk, has))
+        .map_err(Errno::raw_os_error);
+    for update in mirror.take_updates() {
+        deputy.host.send(&ToHost::Update(update));
+    }
+    deputy.host.gather(&ToHost::Chunk { node, index, chunk });
+    drop(mirror);
+    if is_awaited {
+        deputy.host.flush();
+    }
+    if is_program && is_awaited {
         announce_libraries(deputy, node);
     }
+}
+
+/// Ends a series of chunks.
+pub(super) fn pause(deputy: &Deputy) {
+    deputy.host.flush();
+    lock(&deputy.mirror).close_directories();
 }
 
 /// Tells the host what the start of a program reads.

@@ -24,7 +24,10 @@ impl Deputy {
     /// Serves the control lane. Returns why it has ended.
     pub(super) fn listen(self: &Arc<Self>, mut receiver: Receiver) -> String {
         loop {
-            while !receiver.is_ready() && answers::prefetch(self) {}
+            if !receiver.is_ready() {
+                answers::pause(self);
+                while answers::prefetch(self) && !receiver.is_ready() {}
+            }
             self.host.drain_to(QUEUED_BYTES_MAX);
             let heard = wire::receive(&mut receiver).map_err(|error| error.to_string());
             lock(&self.state).heard = Some(Instant::now());

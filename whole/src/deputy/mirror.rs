@@ -185,6 +185,18 @@ impl Mirror {
 
     /// Ends a round of calls: closes the directories, and returns the updates for the replica.
     pub(crate) fn finish(&mut self) -> Vec<Update> {
+        let updates = self.take_updates();
+        self.close_directories();
+        updates
+    }
+
+    /// An open directory keeps its mount busy, and hides that it has been renamed.
+    pub(crate) fn close_directories(&mut self) {
+        self.open_directories.clear();
+    }
+
+    /// Returns the updates for the replica.
+    pub(crate) fn take_updates(&mut self) -> Vec<Update> {
         let events = self.narrate();
         let mut gone = Vec::new();
         let mut orphans = Vec::from_iter(self.orphans.drain());
@@ -213,7 +225,6 @@ impl Mirror {
         self.updates
             .extend(gone.chunks(4096).map(|ids| Update::Gone(ids.to_vec())));
         self.updates.extend(events);
-        self.open_directories.clear();
         std::mem::take(&mut self.updates)
     }
 

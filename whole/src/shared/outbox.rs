@@ -26,7 +26,15 @@ struct Queue {
     frames: VecDeque<Vec<u8>>,
     /// Of those frames, and of the one that is being sent.
     bytes: usize,
+    /// Whether the last frame is to be sent although it is not full.
+    is_due: bool,
     is_lost: bool,
+}
+
+impl Queue {
+    fn has_frame(&self) -> bool {
+        self.frames.len() > usize::from(!self.is_due)
+    }
 }
 
 impl<T: Serialize + 'static> Outbox<T> {
@@ -45,6 +53,24 @@ impl<T: Serialize + 'static> Outbox<T> {
 
     /// Queues a message. The lane's receiver finds out if the lane is lost.
     pub(crate) fn send(&self, message: &T) {
+        self.add(message, true);
+    }
+
+    /// Queues a message that nobody waits for. It leaves with a full frame, with the next one that is
+    /// [sent](Self::send), or after a [flush](Self::flush). Large frames cost less time, and compress better.
+    pub(crate) fn gather(&self, message: &T) {
+        self.add(message, false);
+    }
+
+    /// Has all messages sent that have been gathered.
+    pub(crate) fn flush(&self) {
+        let mut queue = lock(&self.queue);
+        if !queue.frames.is_empty() && !std::mem::replace(&mut queue.is_due, true) {
+            self.filled.notify_one();
+        }
+    }
+
+    fn add(&self, message: &T, is_due: bool) {
         let mut encoded = Vec::new();
         encoding::encode(message, &mut encoded);
         let mut queue = lock(&self.queue);
@@ -60,8 +86,11 @@ impl<T: Serialize + 'static> Outbox<T> {
             Some(frame) => frame.append(&mut encoded),
             None => queue.frames.push_back(encoded),
         }
-        drop(queue);
-        self.filled.notify_one();
+        queue.is_due |= is_due;
+        if queue.has_frame() {
+            drop(queue);
+            self.filled.notify_one();
+        }
     }
 
     /// Returns the bytes that wait.
@@ -71,6 +100,9 @@ impl<T: Serialize + 'static> Outbox<T> {
 
     /// Waits until at most so many `bytes` wait.
     pub(crate) fn drain_to(&self, bytes: usize) {
+        if self.queued_bytes() > bytes {
+            self.flush();
+        }
         drop(threads::wait(&self.drained, &self.queue, |queue| {
             queue.bytes <= bytes || queue.is_lost
         }));
@@ -78,10 +110,10 @@ impl<T: Serialize + 'static> Outbox<T> {
 
     fn run(&self, mut sender: Sender) {
         loop {
-            let frame = threads::wait(&self.filled, &self.queue, |queue| !queue.frames.is_empty())
-                .frames
-                .pop_front()
-                .unwrap_or_default();
+            let mut queue = threads::wait(&self.filled, &self.queue, Queue::has_frame);
+            let frame = queue.frames.pop_front().unwrap_or_default();
+            queue.is_due &= !queue.frames.is_empty();
+            drop(queue);
             sender.begin().extend_from_slice(&frame);
             let sent = sender.send_packed(Kind::Whole, 0);
             let mut queue = lock(&self.queue);

@@ -191,7 +191,7 @@ impl Fetches {
         self.under_way.contains_key(&chunk)
     }
 
-    /// Asks home for a chunk, unless it is under way. Returns the calls that wait for it.
+    /// Asks home for a chunk, unless it is under way. Returns the calls that wait for it. Flush the outbox after requests that are not awaited.
     pub(super) fn begin(
         &mut self,
         files: &Files,
@@ -211,12 +211,16 @@ impl Fetches {
                 None if files.chunks.has_cache() => Has::Cache,
                 None => Has::Nothing,
             };
-            files.home.send(&ToHome::Fetch {
+            let fetch = ToHome::Fetch {
                 node,
                 index,
                 is_awaited,
                 has,
-            });
+            };
+            match is_awaited {
+                true => files.home.send(&fetch),
+                false => files.home.gather(&fetch),
+            }
             Fetch {
                 sent: self.window.begin(bytes, clock::elapsed()),
                 bytes,
@@ -359,8 +363,10 @@ pub(crate) fn arrive(files: &Arc<Files>, (id, index): ChunkId, chunk: Result<Chu
         }
         _ => {}
     }
+    if fetches.window.has_room_for_many() {
+        files.chunks.prefetch_due.notify_one();
+    }
     drop(fetches);
-    files.chunks.prefetch_due.notify_one();
     // Home withholds a private file until it hears of a call. One that has come meanwhile asks again.
     let answer = chunk.err().filter(|_| fetch.is_awaited).map_or(Ok(()), Err);
     fetch.calls.into_iter().for_each(|call| call(files, answer));

@@ -35,6 +35,8 @@ const PLANS_MAX: usize = 64;
 const FILE_BYTES: u64 = 2048;
 /// Most bytes by which a job is run ahead of. They have to stay in memory, since the cache may be smaller.
 const AHEAD_BYTES_MAX: u64 = 8 << 20;
+/// A burst of requests ends when so many hints wait.
+const HINTS_MAX: usize = 64;
 /// The kernel's reads of one sequence arrive out of order by at most so many chunks.
 const DISORDER_CHUNKS: u64 = 4;
 
@@ -107,12 +109,11 @@ impl Prefetch {
             let has_work =
                 !self.plans.is_empty() || !self.likely.is_empty() || self.sweep.has_work();
             let is_due = |fetches: &Fetches| {
-                !fetches.hints.is_empty() || has_work && fetches.window.has_room()
+                !fetches.hints.is_empty() || has_work && fetches.window.has_room_for_many()
             };
             let mut fetches =
                 threads::wait(&files.chunks.prefetch_due, &files.chunks.fetches, is_due);
             let (hints, unit) = (std::mem::take(&mut fetches.hints), fetches.window.bytes());
-            let has_room = fetches.window.has_room();
             drop(fetches);
             for hint in hints {
                 match hint {
@@ -122,9 +123,14 @@ impl Prefetch {
                     Hint::Listed(dir) => self.sweep.note_listed(dir),
                 }
             }
-            if has_room && let Some((chunk, version)) = self.next() {
+            let goes_on =
+                |fetches: &Fetches| fetches.window.has_room() && fetches.hints.len() < HINTS_MAX;
+            while goes_on(&lock(&files.chunks.fetches))
+                && let Some((chunk, version)) = self.next()
+            {
                 self.fetch(chunk, &version);
             }
+            files.home.flush();
         }
     }
 
