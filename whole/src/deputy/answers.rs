@@ -56,6 +56,7 @@ pub(super) fn answer(deputy: &Deputy, request: Request) -> Result<(), String> {
     if let Request::Check(top) = request {
         let tell = |(round, top)| deputy.host.send(&ToHost::Checked(round, top));
         deputy.with_mirror_then(|mirror| mirror.check(top), tell);
+        deputy.change(|state| state.awaited_checks += 1);
         return Ok(());
     }
     let excess = deputy.with_mirror(|mirror| {

@@ -49,6 +49,8 @@ pub(super) struct State {
     pub(super) addresses: Addresses,
     /// For the key of each command that has run, the number of used files when its history was written.
     pub(super) histories: HashMap<[u8; 32], usize>,
+    /// The checks of trees that the host has asked for.
+    pub(super) awaited_checks: u64,
     pub(super) last_job: JobId,
     /// The device of that job's `/dev/shm`.
     pub(super) shared_memory: Option<u64>,

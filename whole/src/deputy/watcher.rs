@@ -20,11 +20,15 @@ const GATHER: Duration = Duration::from_millis(8);
 const PATROL_EVERY: Duration = Duration::from_secs(1);
 
 const PATROL_PART: u32 = 50;
+/// The time after which checks begin, unless a call waits for one before.
+const CHECK_AFTER: Duration = Duration::from_millis(50);
 /// The time between two checks. The lock is not fair: without it answers would wait for all of them.
 const PAUSE: Duration = Duration::from_micros(20);
 
-/// Checks the trees that a job's start has left, as long as that `job` runs.
+/// Checks the trees that a job's start has left, as long as that `job` runs. A short job that enters none costs nothing.
 pub(super) fn check(deputy: &Deputy, job: JobId) {
+    let awaited = lock(&deputy.state).awaited_checks;
+    drop(deputy.wait_within(CHECK_AFTER, |state| state.awaited_checks > awaited));
     let runs = || {
         lock(&deputy.state)
             .jobs
