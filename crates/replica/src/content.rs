@@ -33,6 +33,8 @@ pub(crate) struct Content {
     pub(crate) spool: Option<SpoolId>,
     /// The ranges that the spool file has.
     written: RangeSet<u64>,
+    /// Their bytes beyond the base.
+    added_bytes: u64,
     punched: RangeSet<u64>,
     unsent: Unsent,
 }
@@ -80,12 +82,18 @@ impl Content {
 
     /// Returns the bytes that are no holes, at most.
     pub(crate) fn allocated_bytes(&self) -> u64 {
-        let beyond = clipped(&self.written, &(self.base_bytes()..u64::MAX));
-        self.base_bytes()
-            + beyond
-                .iter()
-                .map(|range| range.end - range.start)
-                .sum::<u64>()
+        self.base_bytes() + self.added_bytes
+    }
+
+    /// Returns the bytes in a `range` that have been written beyond the base.
+    fn added_in(&self, range: &Range<u64>) -> u64 {
+        let beyond = range.start.max(self.base_bytes())..range.end;
+        let parts = (!beyond.is_empty()).then(|| clipped(&self.written, &beyond));
+        parts
+            .iter()
+            .flatten()
+            .map(|part| part.end - part.start)
+            .sum()
     }
 
     /// Returns the bytes of new blocks that a write of this `range` takes at home, at least.
@@ -147,7 +155,9 @@ impl Content {
 
     /// Records a write of a range that is not empty.
     pub(crate) fn write(&mut self, range: Range<u64>, is_append: bool) {
+        self.added_bytes -= self.added_in(&range);
         self.written.insert(range.clone());
+        self.added_bytes += self.added_in(&range);
         self.punched.remove(range.clone());
         self.unsent.ranges.insert(range);
         self.unsent.has_overwrites |= !is_append;
@@ -155,6 +165,7 @@ impl Content {
 
     /// Records a new hole in a range that is not empty.
     pub(crate) fn punch(&mut self, range: Range<u64>) {
+        self.added_bytes -= self.added_in(&range);
         self.written.remove(range.clone());
         self.punched.insert(range.clone());
         self.unsent.ranges.insert(range);
@@ -163,6 +174,7 @@ impl Content {
 
     /// Records that the size changes, and that so many bytes are `kept`.
     pub(crate) fn truncate(&mut self, kept: u64) {
+        self.added_bytes -= self.added_in(&(kept..u64::MAX));
         for ranges in [
             &mut self.written,
             &mut self.punched,
@@ -218,5 +230,33 @@ impl Content {
             steps.push(truncate(size));
         }
         steps
+    }
+}
+
+#[test]
+fn the_count_of_allocated_bytes_follows_writes_holes_and_truncations() {
+    let time = crate::attr::Time::default();
+    let (token, device, ino) = (0, 0, 0);
+    let mut content = Content::of(Version {
+        token,
+        device,
+        ino,
+        size: 300,
+        mtime: time,
+        ctime: time,
+    });
+    for step in 0..2000_u64 {
+        let start = step * 7919 % 1000;
+        let range = start..start + 1 + step * 31 % 90;
+        match step % 50 {
+            49 => content.truncate(range.start),
+            0..10 => content.punch(range),
+            _ => content.write(range, false),
+        }
+        let is_allocated = |at: &u64| *at < content.base_bytes() || content.written.contains(at);
+        assert_eq!(
+            content.allocated_bytes(),
+            (0..1100).filter(is_allocated).count() as u64
+        );
     }
 }
