@@ -501,8 +501,13 @@ impl Stream {
         };
         drop((lock(&self.source).take(), file));
         self.let_descriptors_precede();
+        // The end of a console is that of mosexec, or of the leader. No program hears of it.
+        let after = match self.channel {
+            Channel::Console => 0,
+            _ => self.side.mark(),
+        };
         self.send(Flow::End {
-            after: self.side.mark(),
+            after,
             how,
         });
         self.change(|state| state.is_reading = false);
