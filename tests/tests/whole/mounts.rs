@@ -114,3 +114,15 @@ print(json.load(open("stats"))["whole"]["received_bytes"] < 1_000_000)'"#,
     );
     assert_eq!(said, "...True\n");
 }
+
+/// Home's figures for a file system last a second, so each call here asks for them.
+#[test]
+fn files_that_home_lacks_have_the_file_system_of_their_directory() {
+    as_natively(
+        r#"rm -rf made; $W python3 -c 'import os, time
+def show(make): time.sleep(1.1); file = make(); print(os.pathconf(file, "PC_NAME_MAX"), os.statvfs(file).f_blocks)
+show(lambda: os.makedirs("made/below") or "made/below")
+show(lambda: os.open("made/file", os.O_CREAT | os.O_WRONLY))
+show(lambda: os.open("made", os.O_TMPFILE | os.O_WRONLY))'"#,
+    );
+}

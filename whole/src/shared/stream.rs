@@ -506,10 +506,7 @@ impl Stream {
             Channel::Console => 0,
             _ => self.side.mark(),
         };
-        self.send(Flow::End {
-            after,
-            how,
-        });
+        self.send(Flow::End { after, how });
         self.change(|state| state.is_reading = false);
     }
 

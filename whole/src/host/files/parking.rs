@@ -63,16 +63,18 @@ impl Files {
         done: impl FnOnce(Result<Space, i32>) + Send + 'static,
     ) {
         let state = lock(&self.state);
-        let measured = state
-            .replica
-            .attr(id)
-            .ok()
-            .and_then(|attr| state.measured.get(&attr.mount));
-        let is_named = state.replica.attr(id).is_ok_and(|attr| attr.nlink > 0);
-        let mut is_due = is_named && measured.is_none_or(|at| at.elapsed() > SPACE_LASTS);
+        let mount = state.replica.attr(id).ok().map(|attr| attr.mount);
+        let measured = mount.and_then(|mount| state.measured.get(&mount));
+        let mut is_due = measured.is_none_or(|at| at.elapsed() > SPACE_LASTS);
+        // Home may lack the file itself, if a job has just made it or anybody has removed it.
+        let above = state.replica.places_upwards(id).map(|place| place.dir);
+        let is_on_mount =
+            |dir: &NodeId| state.replica.attr(*dir).ok().map(|attr| attr.mount) == mount;
+        let root = above.take_while(is_on_mount).last().unwrap_or(id);
+        is_due &= state.replica.attr(root).is_ok_and(|attr| attr.nlink > 0);
         drop(state);
         let space = move |replica: &mut Replica| match std::mem::take(&mut is_due) {
-            true => Err(Refusal::Miss(Request::Volume(id))),
+            true => Err(Refusal::Miss(Request::Volume(root))),
             false => replica.examine(id).and_then(|_| replica.space(id)),
         };
         self.serve(space, done);
