@@ -25,7 +25,8 @@ const CHECK_AFTER: Duration = Duration::from_millis(50);
 /// The time between two checks. The lock is not fair: without it answers would wait for all of them.
 const PAUSE: Duration = Duration::from_micros(20);
 
-/// Checks the trees that a job's start has left, as long as that `job` runs. A short job that enters none costs nothing.
+/// Checks the trees that a job's start has left, as long as that `job` runs. A short job that enters none costs
+/// nothing.
 pub(super) fn check(deputy: &Deputy, job: JobId) {
     let awaited = lock(&deputy.state).awaited_checks;
     drop(deputy.wait_within(CHECK_AFTER, |state| state.awaited_checks > awaited));

@@ -1,4 +1,5 @@
-//! Compression of large payloads, by the method with which they arrive soonest: none, LZ4, or zstd at one of two levels.
+//! Compression of large payloads, by the method with which they arrive soonest: none, LZ4, or zstd at one of two
+//! levels.
 //!
 //! That depends on the connection and on the content, and both change. So three figures are
 //! measured as frames are sent: the time to transfer a byte, the time to compress it, and the

@@ -319,8 +319,8 @@ impl Mirror {
         true
     }
 
-    /// Returns at most `count` subdirectories on the same mount: another mount may be slow, or begin when it is entered. Private
-    /// ones are left out until a job has entered them.
+    /// Returns at most `count` subdirectories on the same mount: another mount may be slow, or begin when it is
+    /// entered. Private ones are left out until a job has entered them.
     fn subdirectories(&self, dir: NodeId, count: usize) -> Vec<NodeId> {
         let (Ok(known), Ok(listing)) = (self.known(dir), self.listing(dir)) else {
             return Vec::new();

@@ -247,7 +247,8 @@ impl Mirror {
         self.announce_mounts();
     }
 
-    /// Tells the replica all that has changed, or where that is [still to be checked](super::audits), for a job that works in `directory`. `is_lone`: no job is running.
+    /// Tells the replica all that has changed, or where that is [still to be checked](super::audits), for a job that
+    /// works in `directory`. `is_lone`: no job is running.
     pub(crate) fn validate(&mut self, directory: &std::path::Path, is_lone: bool) {
         self.catch_up();
         self.relist(Vec::from_iter(

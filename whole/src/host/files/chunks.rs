@@ -191,7 +191,8 @@ impl Fetches {
         self.under_way.contains_key(&chunk)
     }
 
-    /// Asks home for a chunk, unless it is under way. Returns the calls that wait for it. Flush the outbox after requests that are not awaited.
+    /// Asks home for a chunk, unless it is under way. Returns the calls that wait for it. Flush the outbox after
+    /// requests that are not awaited.
     pub(super) fn begin(
         &mut self,
         files: &Files,

@@ -98,7 +98,8 @@ impl State {
 }
 
 impl Packs {
-    /// Starts the thread that reads and writes the packs of `store`. It calls `is_full` when its disk first has no room.
+    /// Starts the thread that reads and writes the packs of `store`. It calls `is_full` when its disk first has no
+    /// room.
     pub(super) fn open(
         store: Store,
         is_full: impl FnOnce() + Send + 'static,
@@ -194,7 +195,8 @@ impl Packs {
         let _ = path.filter(|_| is_damaged).map(fs::remove_file);
     }
 
-    /// Lets `key` stand for the content with this `digest`. Returns `false` if the cache lacks that, and so does `data`.
+    /// Lets `key` stand for the content with this `digest`. Returns `false` if the cache lacks that, and so does
+    /// `data`.
     pub(super) fn put(&self, key: Key, digest: Digest, data: Option<&Arc<[u8]>>) -> bool {
         let has_room =
             |state: &State| state.is_loaded && state.unwritten_bytes < UNWRITTEN_BYTES_MAX;

@@ -334,8 +334,8 @@ impl Prefetch {
         plan
     }
 
-    /// Returns the files with a name in the subdirectories of a directory, such as each package's manifest, for a `unit`
-    /// of bytes for each earlier miss of such a file.
+    /// Returns the files with a name in the subdirectories of a directory, such as each package's manifest, for a
+    /// `unit` of bytes for each earlier miss of such a file.
     fn search_name(&mut self, namesakes: Place, unit: u64) -> Plan {
         let (misses, searched) = self.misses_of_names.entry(namesakes.clone()).or_default();
         let mut budget = ((count(misses) - 1) * unit).min(AHEAD_BYTES_MAX);
