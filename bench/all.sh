@@ -40,7 +40,11 @@ section_alone() {
 }
 section_server() { run homenode-bench-real --server ripgrep --ways ideal,first,again; }
 section_processors() { run bench/processors.py target/release/mosexec; }
-section_whole() { run homenode-bench-real --whole; }
+section_whole() {
+    run homenode-bench-real --whole
+    run homenode-bench-real --loop
+    run homenode-bench-real --loop --cable 30,20,100
+}
 section_width() { run homenode-bench-real --width --turns 3; }
 section_census() { run homenode-bench-real --census --turns 3; }
 section_two() { over make --unprivileged $lan $wan; }
