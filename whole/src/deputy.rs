@@ -42,6 +42,7 @@ use crate::shared::journal::Journal;
 use crate::shared::outbox::Outbox;
 use crate::shared::setup::{Setup, Way};
 use crate::shared::threads;
+use crate::shared::timed::Timed;
 use crate::shared::wire::{self, ToHost};
 use state::{Job, State};
 
@@ -58,7 +59,7 @@ struct Deputy {
     twins: network::Twins,
     servers: servers::Servers,
     /// Lock it before the state. Updates are queued under its lock, so they keep their order.
-    mirror: Mutex<Mirror>,
+    mirror: Timed<Mirror>,
     /// The programs and libraries that the host has been told to prefetch.
     announced: Mutex<foldhash::HashSet<PathBuf>>,
     /// Its lock comes after the mirror's.
@@ -106,7 +107,7 @@ pub fn serve() -> anyhow::Result<()> {
         began: Instant::now(),
         twins: network::Twins::new()?,
         servers: servers::Servers::default(),
-        mirror: Mutex::new(mirror),
+        mirror: Timed::new(mirror),
         announced: Mutex::default(),
         host: Outbox::start(sender)?,
         traffic,

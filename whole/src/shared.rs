@@ -3,6 +3,7 @@
 //! | layer | module | holds |
 //! |---|---|---|
 //! | basics | `threads` | starting threads, and waiting in them |
+//! | | `timed` | a mutex that counts the time for which it is held |
 //! | | `clock` | the wall clock, and its difference between machines |
 //! | | `encoding` | messages as bytes |
 //! | | `record` | record locks |
@@ -42,6 +43,7 @@ pub(crate) mod setup;
 pub(crate) mod sockets;
 pub(crate) mod stream;
 pub(crate) mod threads;
+pub(crate) mod timed;
 pub(crate) mod untold;
 pub(crate) mod view;
 pub mod wire;

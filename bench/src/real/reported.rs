@@ -21,6 +21,15 @@ pub(crate) fn proxy_seconds(report: &str) -> Option<f64> {
     })
 }
 
+/// Reads the seconds for which the host has held its busiest lock from the report of a whole job.
+pub(crate) fn locked_seconds(report: &str) -> Option<f64> {
+    let mut words = report
+        .split_once("busiest lock there")?
+        .1
+        .split_whitespace();
+    words.next()?.parse().ok()
+}
+
 /// Reads the guests' round trips from a report.
 pub(crate) fn round_trips(report: &str) -> Option<f64> {
     report

@@ -13,11 +13,11 @@ use testbed::server;
 use crate::job::Job;
 use crate::run::{Run, Way};
 use crate::set_up::SetUp;
-use crate::{Options, serial};
+use crate::{Options, reported, serial};
 
 const HEAD: &str = "\
-| job | alone | first | without its bytes | again | MB from home, first | MB to home, again | laptop's CPU, % | busiest thread there, % |
-|---|---|---|---|---|---|---|---|---|
+| job | alone | first | without its bytes | again | MB from home, first | MB to home, again | laptop's CPU, % | busiest thread there, % | busiest lock there, % |
+|---|---|---|---|---|---|---|---|---|---|
 ";
 /// The numbers of files whose cost is measured.
 const FILES: [u32; 3] = [0, 10_000, 100_000];
@@ -50,6 +50,7 @@ pub(crate) fn measure(jobs: &[Job], cable: Shape, options: &Options) -> Result<b
             again.seconds / ideal.seconds,
             percent(again.usage.home),
         ];
+        let lock = percent(reported::locked_seconds(&again.output()).unwrap_or(f64::NAN));
         let [first_time, without, again_time, laptop] = figures;
         let (name, seconds, sent, received, thread) = (
             &job.name,
@@ -60,7 +61,7 @@ pub(crate) fn measure(jobs: &[Job], cable: Shape, options: &Options) -> Result<b
         );
         writeln!(
             table,
-            "| {name} | {seconds:.1} s | {first_time:.2} | {without:.2} | {again_time:.2} | {sent:.0} | {received:.0} | {laptop:.1} | {thread:.1} |"
+            "| {name} | {seconds:.1} s | {first_time:.2} | {without:.2} | {again_time:.2} | {sent:.0} | {received:.0} | {laptop:.1} | {thread:.1} | {lock:.1} |"
         )?;
         products
             .iter_mut()
@@ -71,7 +72,7 @@ pub(crate) fn measure(jobs: &[Job], cable: Shape, options: &Options) -> Result<b
         products.map(|product| product.powf(1.0 / jobs.len() as f64));
     writeln!(
         table,
-        "| geometric mean | | {first:.2} | {without:.2} | {again:.2} | | | {laptop:.1} | |"
+        "| geometric mean | | {first:.2} | {without:.2} | {again:.2} | | | {laptop:.1} | | |"
     )?;
     println!("\n{table}\n{}", footprints(&set_up.start()?)?);
     Ok(are_right)

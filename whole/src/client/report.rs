@@ -179,6 +179,8 @@ pub(super) fn end(
             "draining_us": micros(outcome.draining),
             "cpu_away_us": micros(outcome.exit.cpu),
             "cpu_home_us": micros(outcome.deputy_cpu),
+            "locked_away_us": micros(outcome.locked),
+            "locked_home_us": micros(outcome.deputy_locked),
             "sent_bytes": outcome.sent_bytes,
             "received_bytes": outcome.received_bytes,
         },
@@ -230,6 +232,11 @@ fn report(started: &Started, outcome: &Outcome, starting: Duration, elapsed: Dur
             "CPU time here",
             outcome.deputy_cpu,
             "without ssh".to_owned(),
+        ),
+        (
+            "busiest lock there",
+            outcome.locked,
+            format!("here {}", seconds(outcome.deputy_locked)),
         ),
     ];
     let is_long = |time: Duration| time > elapsed / REMARKED_PART && time > Duration::from_secs(1);

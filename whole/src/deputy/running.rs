@@ -40,6 +40,7 @@ pub(super) struct Usage {
     sent_bytes: u64,
     received_bytes: u64,
     cpu: Duration,
+    locked: Duration,
 }
 
 impl Usage {
@@ -48,6 +49,7 @@ impl Usage {
             sent_bytes: deputy.traffic.sent_bytes(),
             received_bytes: deputy.traffic.received_bytes(),
             cpu: sys::process::cpu_time(std::process::id().cast_signed()),
+            locked: deputy.mirror.held(),
         }
     }
 }
@@ -221,9 +223,11 @@ impl<'a> Running<'a> {
             hints,
             waited: ending.waited,
             misses: ending.misses,
+            locked: ending.locked,
             draining,
             sent_bytes: after.sent_bytes - self.before.sent_bytes,
             received_bytes: after.received_bytes - self.before.received_bytes,
+            deputy_locked: after.locked - self.before.locked,
             deputy_cpu: after.cpu.saturating_sub(self.before.cpu),
         })
     }

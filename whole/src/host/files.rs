@@ -33,6 +33,7 @@ use sys::thread::lock;
 use super::fifos::Fifos;
 use super::fuse::kernel::Kernel;
 use crate::shared::outbox::Outbox;
+use crate::shared::timed::Timed;
 use crate::shared::wire::{ToHome, Welcome};
 use chunks::Chunks;
 use mappings::Mappings;
@@ -49,7 +50,7 @@ const SPACE_LASTS: Duration = Duration::from_secs(1);
 pub(super) type Parked = Box<dyn FnOnce(&Arc<Files>, Result<(), i32>) + Send>;
 
 pub(super) struct Files {
-    pub(super) state: Mutex<State>,
+    pub(super) state: Timed<State>,
     /// Wakes the thread that sends the log.
     pub(super) upload_due: Condvar,
     acknowledged: Condvar,
@@ -67,6 +68,15 @@ pub(super) struct Files {
     written_bytes: AtomicU64,
     /// Held while room is made on the disk, and shared by each write.
     room: RwLock<()>,
+}
+
+/// What jobs have cost since the container's start.
+pub(super) struct Costs {
+    /// The time for which calls have waited for home, and their number.
+    pub(super) waited: Duration,
+    pub(super) misses: u64,
+    /// The time for which each lock has been held that all calls share.
+    pub(super) held: [Duration; 3],
 }
 
 pub(super) struct State {
@@ -119,7 +129,7 @@ impl Files {
             is_lost: false,
         };
         Ok(Files {
-            state: Mutex::new(state),
+            state: Timed::new(state),
             upload_due: Condvar::new(),
             acknowledged: Condvar::new(),
             home: Arc::clone(home),
@@ -174,6 +184,15 @@ impl Files {
             self.home.send(&ToHome::Denied(id));
         }
         result
+    }
+
+    pub(super) fn costs(&self) -> Costs {
+        let ((waited, misses), [fetches, cache]) = (self.waits(), self.chunks.held());
+        Costs {
+            waited,
+            misses,
+            held: [self.state.held(), fetches, cache],
+        }
     }
 
     pub(super) fn note_heard(&self) {

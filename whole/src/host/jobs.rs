@@ -18,8 +18,8 @@ use super::Services;
 use super::container::init::{FromInit, ToInit};
 use super::container::leader::Report;
 use super::container::{Container, fetch};
-use super::files::Files;
 use super::files::shared_memory::{Layers, Pass};
+use super::files::{Costs, Files};
 use crate::shared::job::{Channel, Exit, FILES_MAX, Spec, Task};
 use crate::shared::saved::Purpose;
 use crate::shared::sockets::News;
@@ -316,8 +316,8 @@ impl Jobs {
             streams.push(stream);
             of_job.push(theirs);
         }
-        let (services, waits, spec) =
-            (Arc::clone(&self.services), self.files.waits(), spec.clone());
+        let (services, costs, spec) =
+            (Arc::clone(&self.services), self.files.costs(), spec.clone());
         local::send(
             &self.container.socket,
             &ToInit::Lead(
@@ -335,7 +335,7 @@ impl Jobs {
         self.files.upload_due.notify_one();
         let watch = move || {
             let report = follow(&services, &socket, spec, of_job);
-            conclude(&services, job, report, &streams, waits);
+            conclude(&services, job, report, &streams, &costs);
         };
         let watcher = threads::spawn_joinable("job", watch)
             .inspect_err(|_| self.files.with(|state| state.jobs -= 1))
@@ -398,26 +398,32 @@ fn follow(
     (exit, incomplete)
 }
 
-/// Tells home that a job has ended. `before`: the [waits](Files::waits) at its start.
+/// Tells home that a job has ended. `before`: the costs at its start.
 fn conclude(
     services: &Services,
     job: JobId,
     (report, incomplete): (Result<Exit, String>, Vec<NodeId>),
     streams: &[Arc<Stream>],
-    before: (Duration, u64),
+    before: &Costs,
 ) {
     let files = &services.files;
     files.with(|state| state.jobs = state.jobs.saturating_sub(1));
     files.upload_due.notify_one();
     let after = services.conclude();
     streams.iter().for_each(|stream| stream.conclude());
-    let (waited, misses) = files.waits();
+    let costs = files.costs();
+    let held = costs
+        .held
+        .iter()
+        .zip(before.held)
+        .map(|(now, before)| *now - before);
     let ending = report.map(|exit| Ending {
         exit,
         after,
         now: clock::now(),
-        waited: waited - before.0,
-        misses: misses - before.1,
+        waited: costs.waited - before.waited,
+        misses: costs.misses - before.misses,
+        locked: held.max().unwrap_or_default(),
         incomplete,
     });
     files.home.send(&ToHome::Ended(job, ending));

@@ -81,11 +81,14 @@ pub(crate) struct Outcome {
     /// See [`Ending`](crate::shared::wire::Ending).
     pub(crate) waited: Duration,
     pub(crate) misses: u64,
+    pub(crate) locked: Duration,
     /// The time from the end of the command until its changes were at home.
     pub(crate) draining: Duration,
     pub(crate) sent_bytes: u64,
     pub(crate) received_bytes: u64,
     pub(crate) deputy_cpu: Duration,
+    /// The time for which the mirror's lock has been held.
+    pub(crate) deputy_locked: Duration,
 }
 
 /// The state of a container.

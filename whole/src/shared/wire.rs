@@ -21,7 +21,7 @@ pub use crate::shared::saved::Summary;
 pub use crate::shared::sockets::{Binding, Endpoint, Kind, News, Notice, Twin};
 
 /// Changes with any of these messages.
-pub const VERSION: u16 = 6;
+pub const VERSION: u16 = 7;
 /// The numbers in the first frame of each lane.
 pub const CONTROL_LANE: u64 = 1;
 pub const LOG_LANE: u64 = 2;
@@ -208,6 +208,8 @@ pub struct Ending {
     pub waited: Duration,
     /// The calls that have had to wait for them.
     pub misses: u64,
+    /// The time for which the host's busiest lock has been held.
+    pub locked: Duration,
     /// Files that it was writing when it was killed, with mosexec or with the container.
     pub incomplete: Vec<NodeId>,
 }

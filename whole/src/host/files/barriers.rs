@@ -8,8 +8,8 @@ use sys::thread::lock;
 
 use super::shared_memory::Pass;
 use super::{Files, Parked, State};
+use crate::shared::clock;
 use crate::shared::wire::ToHome;
-use crate::shared::{clock, threads};
 
 impl Files {
     /// Has the log sent up to entry `seq` without delay.
@@ -108,7 +108,7 @@ impl Files {
             let seq = entry(&mut state.replica);
             self.want(state, seq)
         });
-        drop(threads::wait(&self.acknowledged, &self.state, |state| {
+        drop(self.state.wait(&self.acknowledged, |state| {
             state.acknowledged >= seq || state.is_lost
         }));
     }
@@ -118,7 +118,7 @@ impl Files {
     pub(crate) fn await_progress(&self, seq: Seq, limit: Duration) -> Option<bool> {
         let is_over = |state: &State| state.acknowledged >= seq || state.is_lost;
         let before = lock(&self.state).heard;
-        let state = threads::wait_within(&self.acknowledged, &self.state, limit, is_over);
+        let state = self.state.wait_within(&self.acknowledged, limit, is_over);
         (!is_over(&state)).then_some(state.heard > before)
     }
 }

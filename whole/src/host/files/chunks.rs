@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Condvar};
+use std::time::Duration;
 
 use foldhash::HashMap;
 use node::cache::Store;
@@ -16,6 +17,7 @@ use super::prefetch::Hint;
 use super::{Files, Parked, own_files};
 use crate::shared::clock;
 use crate::shared::outbox::Outbox;
+use crate::shared::timed::Timed;
 use crate::shared::wire::{self, Chunk, Content, Digest, Has, ToHome};
 
 /// The latest chunks stay in memory while jobs run, up to so many bytes: the cache may be full or turned off, or not have them yet.
@@ -32,7 +34,7 @@ pub(crate) struct Chunks {
     cache: Option<Arc<Packs>>,
     /// Of home.
     identity: [u8; 32],
-    pub(crate) fetches: Mutex<Fetches>,
+    pub(crate) fetches: Timed<Fetches>,
     /// Wakes the thread that prefetches.
     pub(crate) prefetch_due: Condvar,
 }
@@ -83,9 +85,15 @@ impl Chunks {
         Chunks {
             cache: store.and_then(|store| Packs::open(store, is_full).ok()),
             identity,
-            fetches: Mutex::default(),
+            fetches: Timed::default(),
             prefetch_due: Condvar::new(),
         }
+    }
+
+    /// Returns the times for which the locks of the fetches and of the cache have been held.
+    pub(super) fn held(&self) -> [Duration; 2] {
+        let of_cache = self.cache.as_ref().map(|cache| cache.held());
+        [self.fetches.held(), of_cache.unwrap_or_default()]
     }
 
     /// Waits until the cache has all chunks, and frees their memory.

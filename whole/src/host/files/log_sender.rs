@@ -64,11 +64,10 @@ impl Upload {
                     || state.replica.head() > state.replica.sent()
                     || self.progress != Progress::default()
             };
-            drop(threads::wait(&files.upload_due, &files.state, is_awake));
+            drop(files.state.wait(&files.upload_due, is_awake));
             let is_due = |state: &State| state.wanted.max(self.ripe) > state.replica.sent();
-            drop(threads::wait_within(
+            drop(files.state.wait_within(
                 &files.upload_due,
-                &files.state,
                 self.next_tick.saturating_duration_since(Instant::now()),
                 is_due,
             ));
@@ -161,7 +160,7 @@ impl Upload {
     /// Returns the entry that has been reached. Without a set of the `open` files all count as open.
     fn send_batch(&mut self, until: Seq, open: Option<&HashSet<u64>>) -> anyhow::Result<Seq> {
         // Only a running job has requests that a full link would delay.
-        let mut state = threads::wait(&self.files.upload_due, &self.files.state, |state| {
+        let mut state = self.files.state.wait(&self.files.upload_due, |state| {
             state.window.has_room() || state.jobs == 0
         });
         let before = state.replica.sent();

@@ -10,13 +10,14 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Condvar};
 
 use foldhash::HashMap;
 use node::cache::Store;
 use sys::thread::lock;
 
 use crate::shared::threads;
+use crate::shared::timed::{Guard, Timed};
 use crate::shared::wire::Digest;
 use format::{RECORDS_MAX, Record, Span};
 
@@ -33,7 +34,7 @@ const OPEN_MAX: usize = 32;
 pub(super) type Key = [u8; 16];
 
 pub(super) struct Packs {
-    state: Mutex<State>,
+    state: Timed<State>,
     changed: Condvar,
 }
 
@@ -105,7 +106,7 @@ impl Packs {
         is_full: impl FnOnce() + Send + 'static,
     ) -> io::Result<Arc<Packs>> {
         let packs = Arc::new(Packs {
-            state: Mutex::default(),
+            state: Timed::default(),
             changed: Condvar::new(),
         });
         let own = Arc::clone(&packs);
@@ -127,8 +128,13 @@ impl Packs {
         Ok(packs)
     }
 
-    fn loaded(&self) -> MutexGuard<'_, State> {
-        threads::wait(&self.changed, &self.state, |state| state.is_loaded)
+    /// Returns the time for which its lock has been held.
+    pub(super) fn held(&self) -> std::time::Duration {
+        self.state.held()
+    }
+
+    fn loaded(&self) -> Guard<'_, State> {
+        self.state.wait(&self.changed, |state| state.is_loaded)
     }
 
     /// Whether [`get`](Self::get) is likely to succeed. After it has failed, this says no.
@@ -200,7 +206,7 @@ impl Packs {
     pub(super) fn put(&self, key: Key, digest: Digest, data: Option<&Arc<[u8]>>) -> bool {
         let has_room =
             |state: &State| state.is_loaded && state.unwritten_bytes < UNWRITTEN_BYTES_MAX;
-        let mut state = threads::wait(&self.changed, &self.state, has_room);
+        let mut state = self.state.wait(&self.changed, has_room);
         let data = match (state.locate(&digest), data) {
             (Some(_), _) => None,
             (None, Some(data)) => Some(Arc::clone(data)),
@@ -223,16 +229,16 @@ impl Packs {
     pub(super) fn flush(&self) {
         self.loaded().flushing += 1;
         self.changed.notify_all();
-        let mut state = threads::wait(&self.changed, &self.state, |state| {
-            state.unwritten.is_empty()
-        });
+        let mut state = self
+            .state
+            .wait(&self.changed, |state| state.unwritten.is_empty());
         state.flushing -= 1;
         state.open.clear();
     }
 
     /// Waits for a segment's worth, and writes it. After a failure the cache does without those contents.
     fn write_next(&self, store: &Store, growing: &mut Option<Growing>) -> io::Result<()> {
-        let state = threads::wait(&self.changed, &self.state, State::is_due);
+        let state = self.state.wait(&self.changed, State::is_due);
         let (mut next, mut bytes) = (Vec::new(), 0);
         for one in state.unwritten.iter().take(RECORDS_MAX) {
             if bytes >= SEGMENT_BYTES {

@@ -111,8 +111,10 @@ impl Prefetch {
             let is_due = |fetches: &Fetches| {
                 !fetches.hints.is_empty() || has_work && fetches.window.has_room_for_many()
             };
-            let mut fetches =
-                threads::wait(&files.chunks.prefetch_due, &files.chunks.fetches, is_due);
+            let mut fetches = files
+                .chunks
+                .fetches
+                .wait(&files.chunks.prefetch_due, is_due);
             let (hints, unit) = (std::mem::take(&mut fetches.hints), fetches.window.bytes());
             drop(fetches);
             for hint in hints {
