@@ -18,6 +18,7 @@ mod locks;
 mod log;
 mod mounts;
 mod names;
+mod reads;
 mod sockets;
 mod ssh;
 mod status;
@@ -42,7 +43,7 @@ use rustix::io::{Errno, Result};
 use crate::shared::by_proc;
 use crate::shared::journal::Journal;
 use crate::shared::view::OWN_DIRECTORIES;
-pub(crate) use content::Fetched;
+pub(crate) use reads::Fetched;
 use status::{Identity, Rights, Stamp, Status};
 
 /// Most directories above a file.
@@ -66,6 +67,8 @@ struct Known {
     epoch: u32,
     /// The epoch of home's last change of the content. A job that has seen only an earlier one is in conflict with it.
     written: u32,
+    /// Counts the writes of jobs.
+    writes: u32,
     /// The latest last.
     names: Vec<Place>,
     /// The last name that it has lost.
@@ -355,6 +358,7 @@ impl Mirror {
             watch: None,
             epoch: 0,
             written: 0,
+            writes: 0,
             names: Vec::new(),
             former: None,
             listing: (status.identity.kind == Kind::Directory).then(Box::default),

@@ -50,8 +50,15 @@ impl Sent {
     }
 
     /// Returns a chunk in the form for a host that `has` this.
-    pub(super) fn offer(&mut self, Fetched { data, may_be_kept }: Fetched, has: Has) -> Chunk {
-        let digest = blake3::hash(&data).into();
+    pub(super) fn offer(
+        &mut self,
+        Fetched {
+            data,
+            digest,
+            may_be_kept,
+        }: Fetched,
+        has: Has,
+    ) -> Chunk {
         let is_known = may_be_kept && self.note(digest, has) || has == Has::Own(digest);
         let content = match is_known && data.len() > digest.len() {
             true => Content::Known(digest),
@@ -83,8 +90,17 @@ mod tests {
 
     fn is_spared(sent: &mut Sent, byte: u8, may_be_kept: bool, has: Has) -> bool {
         let data = vec![byte; 100];
+        let digest = blake3::hash(&data).into();
         matches!(
-            sent.offer(Fetched { data, may_be_kept }, has).content,
+            sent.offer(
+                Fetched {
+                    data,
+                    digest,
+                    may_be_kept
+                },
+                has
+            )
+            .content,
             Content::Known(_)
         )
     }

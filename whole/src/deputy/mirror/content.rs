@@ -1,14 +1,13 @@
-//! Reading files for a replica.
+//! The files that home holds open for a replica.
 
 use std::collections::VecDeque;
 use std::fs::File;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::FileExt;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use foldhash::{HashMap, HashSet};
-use nix::time::ClockId;
-use replica::{CHUNK_BYTES, Kind, NodeId, Time};
+use replica::{CHUNK_BYTES, Kind, NodeId};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::{Errno, Result};
 
@@ -21,20 +20,13 @@ const KEPT_MAX: usize = 16 << 10;
 /// For so long a file that home has just made or written is held.
 const FRESH_FOR: Duration = Duration::from_secs(3);
 
-/// A chunk that has been read.
-pub(crate) struct Fetched {
-    pub(crate) data: Vec<u8>,
-    /// See [`Chunk::may_be_kept`](crate::shared::wire::Chunk::may_be_kept).
-    pub(crate) may_be_kept: bool,
-}
-
 /// Open files. A job goes on reading them when their names are gone.
 #[derive(Default)]
 pub(super) struct Readers {
     /// Those of which the replica has a part, or that a process has open.
-    recent: HashMap<NodeId, File>,
+    recent: HashMap<NodeId, Arc<File>>,
     /// Those whose names a job has removed.
-    kept: HashMap<NodeId, File>,
+    kept: HashMap<NodeId, Arc<File>>,
     /// Those that home has just made or written, with `O_PATH`. It is likely to replace them again, and a job may open
     /// one before it hears of that.
     fresh: VecDeque<(NodeId, Instant, OwnedFd)>,
@@ -61,35 +53,6 @@ impl Readers {
 
 pub(super) fn errno(error: std::io::Error) -> Errno {
     Errno::from_io_error(&error).unwrap_or(Errno::IO)
-}
-
-/// Waits until a further change would give the file another ctime. Otherwise two contents could have one version.
-fn await_next_tick(ctime: Time) {
-    // Whole seconds are all that some file systems store, and FAT only even ones.
-    let tick = if ctime.nanos == 0 { 2_000_000_000 } else { 1 };
-    while (-10_000_000..tick)
-        .contains(&crate::shared::clock::read(ClockId::CLOCK_REALTIME_COARSE).nanos_after(ctime))
-    {
-        std::thread::sleep(Duration::from_millis(1));
-    }
-}
-
-/// Returns chunk `index` of a file of this `size`, as far as the file still has it.
-pub(super) fn read_chunk(file: &File, index: u64, size: u64) -> Result<Vec<u8>> {
-    let offset = index.saturating_mul(CHUNK_BYTES);
-    let mut data = vec![0; size.saturating_sub(offset).min(CHUNK_BYTES) as usize];
-    let mut bytes = 0;
-    while bytes < data.len() {
-        match file
-            .read_at(&mut data[bytes..], offset + bytes as u64)
-            .map_err(errno)?
-        {
-            0 => break,
-            more => bytes += more,
-        }
-    }
-    data.truncate(bytes);
-    Ok(data)
 }
 
 impl Mirror {
@@ -152,56 +115,26 @@ impl Mirror {
         })
     }
 
-    /// Returns chunk `index` of a file. The replica has to get the updates first: they name its version. A private file
-    /// is refused until a call has waited for a part of it.
-    pub(crate) fn fetch(&mut self, id: NodeId, index: u64, is_awaited: bool) -> Result<Fetched> {
-        let is_private = self.is_private(id);
+    /// Returns a file that the replica reads. A private one is refused until a call has waited for a part of it.
+    pub(super) fn reader(
+        &mut self,
+        id: NodeId,
+        is_private: bool,
+        is_awaited: bool,
+    ) -> Result<Arc<File>> {
         if is_private && is_awaited {
             self.readers.demanded.insert(id);
         } else if is_private && !self.readers.demanded.contains(&id) {
             return Err(Errno::PERM);
         }
-        let (file, is_kept, was_open) = match (
-            self.readers.kept.remove(&id),
-            self.readers.recent.remove(&id),
-        ) {
-            (Some(file), _) => (file, true, true),
-            (None, Some(file)) => (file, false, true),
-            (None, None) => (self.open_to_read(id)?, false, false),
-        };
-        let read = self.read_from(id, &file, index);
-        let is_large = self
-            .known(id)
-            .is_ok_and(|known| known.stamp.size > CHUNK_BYTES);
-        if is_kept {
-            self.readers.kept.insert(id, file);
-        } else if was_open || is_large && self.readers.recent.len() < OPEN_MAX {
-            self.readers.recent.insert(id, file);
+        if let Some(file) = self.readers.kept.get(&id).or(self.readers.recent.get(&id)) {
+            return Ok(Arc::clone(file));
         }
-        // The file may have become private by the change that has just been found.
-        read.map(|(data, is_vouched)| Fetched {
-            data,
-            may_be_kept: is_vouched && !is_private && !self.is_private(id),
-        })
-    }
-
-    /// Returns a chunk, and whether the file's version vouches for it.
-    fn read_from(&mut self, id: NodeId, file: &File, index: u64) -> Result<(Vec<u8>, bool)> {
-        let status = self.mounts.status_of(file)?;
-        let is_named = !self.known(id)?.names.is_empty() && status.nlink > 0;
-        if is_named {
-            self.compare(id, &status);
+        let file = Arc::new(self.open_to_read(id)?);
+        if self.known(id)?.stamp.size > CHUNK_BYTES && self.readers.recent.len() < OPEN_MAX {
+            self.readers.recent.insert(id, Arc::clone(&file));
         }
-        // No version of another file system is relied on.
-        if self
-            .mount_of(id)
-            .is_ok_and(|mount| mount.volume.has_true_versions)
-        {
-            await_next_tick(status.stamp.ctime);
-        }
-        let data = read_chunk(file, index, status.stamp.size)?;
-        let is_vouched = is_named && self.vouch((id, index), file, &data);
-        Ok((data, is_vouched))
+        Ok(file)
     }
 
     /// Holds the files open that the container's processes have open, and no others.
@@ -209,7 +142,9 @@ impl Mirror {
         let mut former = std::mem::take(&mut self.readers.recent);
         for id in open.iter().copied().take(KEPT_MAX) {
             // After a failure the job gets an error if it reads the file when that is gone.
-            let file = former.remove(&id).or_else(|| self.open_to_read(id).ok());
+            let file = former
+                .remove(&id)
+                .or_else(|| self.open_to_read(id).ok().map(Arc::new));
             self.readers.recent.extend(file.map(|file| (id, file)));
         }
     }
@@ -220,7 +155,7 @@ impl Mirror {
             return Err(Errno::MFILE);
         }
         let file = self.open_file(id, OFlags::RDONLY)?;
-        self.readers.kept.insert(id, file);
+        self.readers.kept.insert(id, Arc::new(file));
         Ok(())
     }
 

@@ -9,18 +9,26 @@ use replica::NodeId;
 use rustix::fs::OFlags;
 use rustix::io::Result;
 
-use super::content::read_chunk;
+use super::reads::read_chunk;
 use super::{Mirror, mounts};
+use crate::shared::wire::Digest;
 
 /// What the replica has of one such file.
 #[derive(Default)]
 pub(super) struct Doubt {
     /// Of the chunks that it has been sent, by their indices.
-    digests: HashMap<u64, blake3::Hash>,
+    digests: HashMap<u64, Digest>,
     /// Whether it also has parts that a job has written.
     is_written: bool,
     /// Whether a process at home has had the file open for writing at the last check.
     pub(super) has_writer: bool,
+}
+
+/// What a file's version says of its content.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Trust {
+    Vouched,
+    Doubted { has_writer: bool },
 }
 
 impl Mirror {
@@ -36,29 +44,39 @@ impl Mirror {
         self.unfinished.has_writer(id) || self.locks.holds(id)
     }
 
-    fn has_true_version(&self, id: NodeId) -> bool {
+    pub(super) fn has_true_version(&self, id: NodeId) -> bool {
         self.mount_of(id)
             .is_ok_and(|mount| mount.volume.has_true_versions)
     }
 
-    /// Records that a chunk of an open `file` is sent. Returns whether the file's version vouches for it.
-    pub(super) fn vouch(&mut self, (id, index): (NodeId, u64), file: &File, data: &[u8]) -> bool {
+    /// Call this before a `file` is read: a writer that comes later changes its stamp.
+    pub(super) fn judge(&mut self, id: NodeId, file: &File) -> Trust {
         // Beside our own descriptor the kernel tells of no other.
         let has_writer = self.has_own_writer(id) || self.has_other_writer(id, file);
         if !has_writer && self.has_true_version(id) && !self.doubts.contains_key(&id) {
-            return true;
+            return Trust::Vouched;
         }
+        self.doubts.entry(id).or_default().has_writer |= has_writer;
+        Trust::Doubted { has_writer }
+    }
+
+    /// Records that a chunk with this `digest` is sent, for which no version vouches.
+    pub(super) fn note_doubted(
+        &mut self,
+        (id, index): (NodeId, u64),
+        digest: Digest,
+        has_writer: bool,
+    ) {
         let doubt = self.doubts.entry(id).or_default();
         doubt.has_writer |= has_writer;
-        doubt
-            .digests
-            .entry(index)
-            .or_insert_with(|| blake3::hash(data));
-        false
+        doubt.digests.entry(index).or_insert(digest);
     }
 
     /// Records that a job has written a file.
     pub(super) fn note_written(&mut self, id: NodeId) {
+        if let Ok(known) = self.known_mut(id) {
+            known.writes = known.writes.wrapping_add(1);
+        }
         match self.has_true_version(id) {
             true => _ = self.doubts.remove(&id),
             false => {
@@ -101,8 +119,8 @@ impl Mirror {
         let has_other_writer = self.has_other_writer(id, &file);
         doubt.has_writer = has_other_writer || self.has_own_writer(id);
         let size = self.known(id)?.stamp.size;
-        let differs = |(index, digest): (&u64, &blake3::Hash)| {
-            read_chunk(&file, *index, size).map(|data| blake3::hash(&data)) != Ok(*digest)
+        let differs = |(index, digest): (&u64, &Digest)| {
+            read_chunk(&file, *index, size).map(|data| blake3::hash(&data).into()) != Ok(*digest)
         };
         let is_unknown = doubt.is_written && (has_other_writer || !self.mount_of(id)?.is_local);
         if is_unknown || doubt.digests.iter().any(differs) {
