@@ -310,6 +310,14 @@ impl Change {
         }
     }
 
+    /// Returns its file, if it is an fsync.
+    pub fn synced(&self) -> Option<NodeId> {
+        match self {
+            Change::Sync(id) | Change::PromisedSync(id) => Some(*id),
+            _ => None,
+        }
+    }
+
     /// Returns the file that it changes.
     pub fn subject(&self) -> Option<NodeId> {
         match self {

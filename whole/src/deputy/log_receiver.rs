@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use protocol::{LaneError, Receiver, Sender};
+use replica::Change;
 use sys::thread::lock;
 
 use super::Deputy;
@@ -28,7 +29,14 @@ pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, 
         };
         for Batch { changes, reached } in batches {
             deputy.host.drain_to(4 * QUEUED_BYTES_MAX);
+            let synced = changes.first().and_then(Change::synced).map(|id| {
+                let file = deputy.with_mirror(|mirror| mirror.open_to_sync(id))?;
+                file.map_or(Ok(()), rustix::fs::fsync)
+            });
             let (reached, problems, excess, broken) = deputy.with_mirror(|mirror| {
+                synced
+                    .into_iter()
+                    .for_each(|result| mirror.note_synced(result));
                 (
                     mirror.apply(changes, reached),
                     mirror.take_problems(),

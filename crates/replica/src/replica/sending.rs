@@ -92,7 +92,12 @@ impl Replica {
                 .is_ok_and(|stat| stat.kind == Kind::File && is_open(id, stat.ino))
         };
         let (mut steps, mut bytes) = (Vec::new(), 0);
-        while bytes < bytes_max {
+        // An fsync begins its batch, so that home can wait for its disk before it applies the rest.
+        let is_sync =
+            |step: &Step| matches!(step, Step::Change(change) if change.synced().is_some());
+        while bytes < bytes_max
+            && (steps.is_empty() || !self.log.steps.front().is_some_and(is_sync))
+        {
             if let Some(step) = self.next_step(bytes_max - bytes) {
                 bytes += step.bytes();
                 if let Step::Change(change) = &step {

@@ -20,6 +20,8 @@ pub(super) struct Applying {
     pub(super) changed: HashMap<NodeId, u32>,
     /// The files that it has written while a process at home could do the same unseen.
     pub(super) shared: Vec<NodeId>,
+    /// See [`Mirror::note_synced`].
+    pub(super) synced: Option<Result<()>>,
     /// The last entry that home has applied, and the last up to which it lacks nothing.
     applied: Seq,
     complete: Seq,
@@ -108,6 +110,7 @@ impl Mirror {
 
     /// Takes the stamps of the files that have just been changed. What happens to them from now on is home's change.
     fn end_change(&mut self) {
+        self.applying.synced = None;
         while let Some(id) = self.applying.changing.last().copied() {
             // ESTALE: the replica has been told that the file is gone.
             let _ = self.restat(id);

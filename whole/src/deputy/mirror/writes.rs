@@ -86,7 +86,8 @@ impl Mirror {
         }
     }
 
-    pub(super) fn sync(&mut self, id: NodeId) -> Result<()> {
+    /// Opens a file for an fsync. `None`: it is gone.
+    pub(crate) fn open_to_sync(&mut self, id: NodeId) -> Result<Option<File>> {
         let opened = match self.unfinished.writer(id) {
             Some(writer) => writer.try_clone().map_err(errno),
             None if self.listing(id).is_ok() => self.open_listing(id).map(File::from),
@@ -95,8 +96,20 @@ impl Mirror {
                 .or_else(|_| self.open_file(id, OFlags::WRONLY)),
         };
         match opened {
-            Err(Errno::STALE) => Ok(()),
-            opened => opened?.sync_all().map_err(errno),
+            Err(Errno::STALE) => Ok(None),
+            opened => opened.map(Some),
+        }
+    }
+
+    /// Records the `result` of the fsync that begins the next batch. That has been made without the mirror's lock.
+    pub(crate) fn note_synced(&mut self, result: Result<()>) {
+        self.applying.synced = Some(result);
+    }
+
+    pub(super) fn sync(&mut self, id: NodeId) -> Result<()> {
+        match self.applying.synced {
+            Some(result) => result,
+            None => self.open_to_sync(id)?.map_or(Ok(()), rustix::fs::fsync),
         }
     }
 }
