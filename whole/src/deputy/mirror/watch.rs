@@ -45,6 +45,14 @@ struct Reports {
     has_overflown: bool,
 }
 
+/// Returns ids in the order in which they have been given out. The files of one directory are then side by side, so it
+/// is opened once.
+fn sorted<'a>(ids: impl IntoIterator<Item = &'a NodeId>) -> Vec<NodeId> {
+    let mut ids = Vec::from_iter(ids.into_iter().copied());
+    ids.sort_unstable();
+    ids
+}
+
 impl Watches {
     pub(super) fn new() -> Watches {
         let inotify = Watcher::new().ok();
@@ -222,29 +230,49 @@ impl Mirror {
     pub(crate) fn catch_up_fully(&mut self) {
         self.catch_up();
         self.relist(Vec::from_iter(self.watches.unwatched.iter().copied()));
-        for id in Vec::from_iter(self.watches.exposed.iter().copied()) {
-            // Before the stat: otherwise a change in between would be missed.
-            let file = self
-                .watches
-                .has_room_for_file()
-                .then(|| self.locate(id).ok())
-                .flatten();
-            let watch = file.and_then(|file| self.watches.add(id, &file, OF_FILES));
-            if watch.is_some() && self.known_mut(id).map(|known| known.watch = watch).is_ok() {
-                self.watches.exposed.remove(&id);
-            }
-            // An error has been told as a change of the file or of a directory above it, or the job meets it again.
-            let _ = self.restat(id);
+        for id in sorted(&self.watches.exposed) {
+            self.check_exposed(id);
         }
         self.resolve_doubts(|doubt| doubt.has_writer);
     }
 
-    /// The same for what other machines have changed, too.
-    pub(crate) fn patrol(&mut self) {
+    /// Stats a file, and gives it a watch of its own if there is room.
+    fn check_exposed(&mut self, id: NodeId) {
+        // Before the stat: otherwise a change in between would be missed.
+        let file = self
+            .watches
+            .has_room_for_file()
+            .then(|| self.locate(id).ok())
+            .flatten();
+        let watch = file.and_then(|file| self.watches.add(id, &file, OF_FILES));
+        if watch.is_some() && self.known_mut(id).map(|known| known.watch = watch).is_ok() {
+            self.watches.exposed.remove(&id);
+        }
+        // An error has been told as a change of the file or of a directory above it, or the job meets it again.
+        let _ = self.restat(id);
+    }
+
+    /// Begins to look for all changes that inotify misses, also those of other machines. Returns the files to
+    /// [`patrol`](Self::patrol).
+    pub(crate) fn begin_patrol(&mut self) -> Vec<NodeId> {
         self.readers.expire();
-        self.catch_up_fully();
-        self.relist(Vec::from_iter(self.watches.remote.iter().copied()));
-        self.announce_mounts();
+        self.resolve_doubts(|doubt| doubt.has_writer);
+        let Watches {
+            unwatched,
+            remote,
+            exposed,
+            ..
+        } = &self.watches;
+        sorted(unwatched.union(remote).chain(exposed))
+    }
+
+    /// Tells the replica what has changed of one of those files.
+    pub(crate) fn patrol(&mut self, id: NodeId) {
+        if self.listing(id).is_ok() {
+            self.relist(vec![id]);
+        } else if self.watches.exposed.contains(&id) {
+            self.check_exposed(id);
+        }
     }
 
     /// Tells the replica all that has changed, or where that is [still to be checked](super::audits), for a job that
