@@ -4,6 +4,7 @@ mod hosts;
 mod inherit;
 mod report;
 mod signals;
+mod starting;
 mod terminal;
 
 use std::ffi::OsString;
@@ -159,7 +160,7 @@ fn submit(
     let files = [console.as_fd()].into_iter().chain(inheritance.streams());
     let files = Vec::from_iter(files.chain(shared_memory.as_ref().map(AsFd::as_fd)));
     for _ in 0..ATTEMPTS {
-        let deputy = hosts::connect(options)?;
+        let deputy = hosts::connect(options, &inheritance.spec)?;
         // From here on a signal may be meant for a handler of the job.
         let blocked = sys::signal_sets::block(signals::CAUGHT);
         if let Ok((Reply::Started(started), mut journal)) =

@@ -23,7 +23,7 @@ mod watcher;
 use std::fs::File;
 use std::io::Write;
 use std::os::fd::AsFd;
-use std::os::unix::net::UnixListener;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
@@ -40,10 +40,11 @@ use sys::thread::lock;
 use crate::deputy::mirror::Mirror;
 use crate::shared::journal::Journal;
 use crate::shared::outbox::Outbox;
-use crate::shared::setup::{Setup, Way};
-use crate::shared::threads;
+use crate::shared::setup::{Intent, Setup, Way};
 use crate::shared::timed::Timed;
 use crate::shared::wire::{self, ToHost};
+use crate::shared::{local, threads};
+use history::History;
 use state::{Job, State};
 
 /// How long it waits for its first job.
@@ -70,32 +71,60 @@ struct Deputy {
     changed: Condvar,
 }
 
-/// Runs the deputy. Standard input is its listening socket, and standard output a file with its setup. It closes
-/// standard error when the container is ready.
+/// Runs the deputy. Standard input is its listening socket. Standard output is a socket on which mosexec sends its
+/// setup. It closes standard error when the container is ready.
 ///
 /// # Errors
 /// Why there is no container, and what to do.
 pub fn serve() -> anyhow::Result<()> {
     sys::process::close_from(3);
-    let setup = std::fs::read(crate::shared::by_proc(&std::io::stdout())).unwrap_or_default();
-    let mut setup: Setup = serde_json::from_slice(&setup).context("mosexec starts this program")?;
+    let starter = UnixStream::from(std::io::stdout().as_fd().try_clone_to_owned()?);
+    let (
+        Intent {
+            programs,
+            host,
+            mut confined,
+            first_job,
+        },
+        _,
+    ) = local::receive(&starter).context("mosexec starts this program")?;
     shed_inheritance();
     let journal = Journal::new().context("make the journal")?;
     let make_temporary = |_: &_| confine::broker::make_directory(&std::env::temp_dir());
-    let temporary = setup.confined.as_ref().map(make_temporary).transpose()?;
+    let temporary = confined.as_ref().map(make_temporary).transpose()?;
     let mut guard = guard::start(&journal.file, temporary.as_slice()).context("start the guard")?;
     let listener = UnixListener::from(std::io::stdin().as_fd().try_clone_to_owned()?);
     sys::process::discard(0..2)?;
-    let launched = launch::launch(&setup)?;
-    let identity = blake3::hash(node::api::paths::machine().as_bytes()).into();
-    let grants = setup.confined.as_mut().map(|confined| {
+    let grants = confined.as_mut().map(|confined| {
         let own = temporary.iter().map(|path| (path.into(), Right::All));
         confined.grants.extend(own);
-        let entered = confine::domain::enter_as_deputy(&confined.grants, confined.net);
-        entered.map(|()| Index::of(&confined.grants))
+        Index::of(&confined.grants)
     });
     let shared = journal.file.try_clone()?;
-    let (mirror, welcome) = answers::begin(&setup, identity, journal, grants.transpose()?)?;
+    let (mut mirror, root) =
+        Mirror::new("/".as_ref(), &host, journal, grants).context("read the root directory")?;
+    mirror.add_project(first_job.directory.as_ref(), first_job.umask);
+    let history = confined
+        .is_none()
+        .then(|| History::of(&first_job))
+        .flatten();
+    let reach_host = move || {
+        let (route, _) = local::receive(&starter).context("mosexec has not logged in")?;
+        let setup = Setup {
+            host,
+            confined,
+            route,
+        };
+        launch::launch(&setup, &programs).map(|launched| (setup, launched))
+    };
+    let (setup, launched) = match history {
+        Some(history) => history.list_during(&mut mirror, reach_host)?,
+        None => reach_host()?,
+    };
+    let welcome = answers::welcome(root)?;
+    if let Some(confined) = &setup.confined {
+        confine::domain::enter_as_deputy(&confined.grants, confined.net)?;
+    }
     let (sender, receiver) = launched.control;
     let traffic = Arc::<Traffic>::default();
     sender.count_in(Arc::clone(&traffic));
@@ -131,7 +160,7 @@ pub fn serve() -> anyhow::Result<()> {
     deputy.start("watch", watcher::watch)?;
     deputy.start("twins", network::serve)?;
     deputy.start("tools", tools::serve)?;
-    if deputy.setup.way != Way::Embedded {
+    if deputy.setup.route.way != Way::Embedded {
         let lanes = runtime.lanes.clone();
         deputy.start("contact", move |deputy| contact::follow(deputy, &lanes))?;
     }

@@ -1,11 +1,8 @@
 //! Chooses the host, and finds the deputy of its container or starts one.
 
-use std::io::{ErrorKind, Read, Write};
-use std::os::fd::OwnedFd;
+use std::io::ErrorKind;
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -17,9 +14,11 @@ use node::linger;
 use protocol::transport::key_bytes::{random_bytes, to_hex};
 
 use super::Options;
+use super::starting::Starting;
+use crate::shared::job::Spec;
 use crate::shared::local;
 use crate::shared::requests::{self, Request};
-use crate::shared::setup::{DEPUTY, Setup, Way};
+use crate::shared::setup::{Intent, Route, Way};
 use crate::shared::view::{self, View};
 
 /// Most containers on one host that later jobs can find, each with another view of the files.
@@ -38,27 +37,24 @@ pub enum Wanted {
     Embedded(u32),
 }
 
-/// Returns a connection to a deputy.
-pub(super) fn connect(options: &Options) -> anyhow::Result<UnixStream> {
+/// Returns a connection to a deputy for a `job`.
+pub(super) fn connect(options: &Options, job: &Spec) -> anyhow::Result<UnixStream> {
     let over_ssh = |hosts: &[String]| match existing(options, hosts, "ssh")? {
         Some(deputy) => Ok(deputy),
-        None => log_in(options, hosts),
+        None => log_in(options, job, hosts),
     };
     match &options.wanted {
         Wanted::Ssh(hosts) => over_ssh(hosts),
         Wanted::Embedded(node) => {
-            let setup = Setup {
-                programs: options.programs.clone(),
-                host: node.to_string(),
+            let route = Route {
                 way: Way::Embedded,
                 home: HOME_NODE.to_string(),
                 cluster: None,
                 timeout_s: None,
-                confined: options.confined.clone(),
             };
-            let host = setup.host.clone();
+            let host = node.to_string();
             existing(options, std::slice::from_ref(&host), "embedded")?.map_or_else(
-                || start_or_join(options, &host, "embedded", || Ok((setup, None))),
+                || start_or_join(options, job, &host, "embedded", || Ok((route, None))),
                 Ok,
             )
         }
@@ -89,7 +85,7 @@ pub(super) fn connect(options: &Options) -> anyhow::Result<UnixStream> {
                 !drains,
                 "--whole on {name}: it is drained (`mosctl undrain` there ends that)"
             );
-            on_members(options, &status, std::slice::from_ref(name))
+            on_members(options, job, &status, std::slice::from_ref(name))
         }
         Wanted::Usual => match &node::ssh_hosts::listed()?[..] {
             [] => {
@@ -98,38 +94,40 @@ pub(super) fn connect(options: &Options) -> anyhow::Result<UnixStream> {
                     .ok()
                     .filter(|status| !status.idlest_first().is_empty());
                 let status = status.context("--whole needs a host: name one with --ssh HOST or in HOMENODE_SSH_HOSTS, or see `mosctl doctor` if there is a cluster")?;
-                on_members(options, &status, &status.idlest_first())
+                on_members(options, job, &status, &status.idlest_first())
             }
             hosts => over_ssh(hosts),
         },
     }
 }
 
-fn setup(options: &Options, status: &Status, host: &str, way: Way) -> Setup {
+fn route(options: &Options, status: &Status, way: Way) -> Route {
     let own = status.nodes.iter().find(|node| node.name == status.name);
-    Setup {
-        programs: options.programs.clone(),
-        host: host.to_owned(),
+    Route {
         way,
         home: status.name.clone(),
         cluster: own.map(|own| own.key.clone()),
         timeout_s: options.timeout_s.or(status.host_timeout_s),
-        confined: options.confined.clone(),
     }
 }
 
-fn on_members(options: &Options, status: &Status, hosts: &[String]) -> anyhow::Result<UnixStream> {
+fn on_members(
+    options: &Options,
+    job: &Spec,
+    status: &Status,
+    hosts: &[String],
+) -> anyhow::Result<UnixStream> {
     match existing(options, hosts, "cluster")? {
         Some(deputy) => Ok(deputy),
         None => first_that_serves(hosts, |host| {
-            start_or_join(options, host, "cluster", || {
-                Ok((setup(options, status, host, Way::Cluster), None))
+            start_or_join(options, job, host, "cluster", || {
+                Ok((route(options, status, Way::Cluster), None))
             })
         }),
     }
 }
 
-fn log_in(options: &Options, hosts: &[String]) -> anyhow::Result<UnixStream> {
+fn log_in(options: &Options, job: &Spec, hosts: &[String]) -> anyhow::Result<UnixStream> {
     let log_in = || {
         linger::leave_removable_directory();
         let login = Login {
@@ -148,10 +146,10 @@ fn log_in(options: &Options, hosts: &[String]) -> anyhow::Result<UnixStream> {
     };
     if let [host] = hosts {
         // Jobs that start at once log in once.
-        return start_or_join(options, host, "ssh", || {
+        return start_or_join(options, job, host, "ssh", || {
             log_in().map(|(held, status)| {
                 (
-                    setup(options, &status, host, Way::Ssh(held.name.clone())),
+                    route(options, &status, Way::Ssh(held.name.clone())),
                     Some(held),
                 )
             })
@@ -159,11 +157,8 @@ fn log_in(options: &Options, hosts: &[String]) -> anyhow::Result<UnixStream> {
     }
     let (held, status) = log_in()?;
     first_that_serves(&status.idlest_first(), |host| {
-        start_or_join(options, host, "ssh", || {
-            Ok((
-                setup(options, &status, host, Way::Ssh(held.name.clone())),
-                None,
-            ))
+        start_or_join(options, job, host, "ssh", || {
+            Ok((route(options, &status, Way::Ssh(held.name.clone())), None))
         })
     })
 }
@@ -230,12 +225,13 @@ fn existing(options: &Options, hosts: &[String], way: &str) -> anyhow::Result<Op
     Ok(names.iter().flatten().find_map(|name| join(name)))
 }
 
-/// Starts a deputy with the setup that `prepare` returns, unless another job has just done so.
+/// Starts a deputy with the route that `prepare` returns, unless another job has just done so.
 fn start_or_join(
     options: &Options,
+    job: &Spec,
     host: &str,
     way: &str,
-    prepare: impl FnOnce() -> anyhow::Result<(Setup, Option<Held>)>,
+    prepare: impl FnOnce() -> anyhow::Result<(Route, Option<Held>)>,
 ) -> anyhow::Result<UnixStream> {
     // Other users can see the usual names, and take them.
     let unique = to_hex(&random_bytes()?);
@@ -248,36 +244,18 @@ fn start_or_join(
             bound => bound.context("make the socket of the deputy")?,
         };
         let deputy = requests::connect(name).context("connect to the socket of the deputy")?;
-        let (setup, _login) = prepare()?;
-        start(&setup, listener).map_err(|error| anyhow!("--whole on {host}: {error:#}"))?;
+        let intent = Intent {
+            programs: options.programs.clone(),
+            host: host.to_owned(),
+            confined: options.confined.clone(),
+            first_job: Box::new(job.clone()),
+        };
+        let of_host = |error| anyhow!("--whole on {host}: {error:#}");
+        let starting = Starting::new(&intent, listener).map_err(of_host)?;
+        let prepared = prepare();
+        let started = starting.finish(prepared.as_ref().ok().map(|(route, _)| route));
+        prepared.and(started.map_err(of_host))?;
         return Ok(deputy);
     }
     bail!("all names for the socket of the deputy are taken")
-}
-
-/// Returns when the container is ready.
-fn start(setup: &Setup, listener: UnixListener) -> anyhow::Result<()> {
-    let (mut errors, writer) = std::io::pipe().context("make a pipe")?;
-    let mut file = sys::memfd::create(c"homenode-setup").context("make a file in memory")?;
-    file.write_all(&serde_json::to_vec(setup)?)?;
-    let mut command = Command::new("/proc/self/exe");
-    command
-        .arg0(DEPUTY)
-        .arg(&setup.host)
-        .stdin(OwnedFd::from(listener))
-        .stdout(file)
-        .stderr(writer);
-    sys::process::in_own_session(&mut command, None);
-    // It outlasts this process, and is no child that `time` or a shell would wait for.
-    sys::orphan::fork(move || {
-        let _ = command.exec();
-        1
-    })
-    .context("start the deputy")?;
-    let mut why = String::new();
-    errors
-        .read_to_string(&mut why)
-        .context("hear from the deputy")?;
-    ensure!(why.is_empty(), "{}", why.trim());
-    Ok(())
 }

@@ -4,14 +4,11 @@ use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
 
 use anyhow::Context;
-use confine::grants::Index;
-use replica::{NodeId, Request, Update};
+use replica::{Found, NodeId, Request, Update};
 use rustix::io::Errno;
 use sys::thread::lock;
 
-use super::{Deputy, Setup, libraries};
-use crate::deputy::mirror::Mirror;
-use crate::shared::journal::Journal;
+use super::{Deputy, libraries};
 use crate::shared::wire::{Has, ToHost, Welcome};
 
 /// Most bytes that wait for the link before another request is answered, and before a listing is sent that nobody has asked for.
@@ -20,29 +17,22 @@ const PREFETCHED_BYTES_MAX: usize = 256 << 10;
 /// Most process ids that the host is told.
 const PIDS_MAX: usize = 64 << 10;
 
-pub(super) fn begin(
-    setup: &Setup,
-    identity: [u8; 32],
-    journal: Journal,
-    grants: Option<Index>,
-) -> anyhow::Result<(Mirror, Welcome)> {
-    let (mirror, root) = Mirror::new("/".as_ref(), &setup.host, journal, grants)
-        .context("read the root directory")?;
+/// Returns the first message for a host, which describes this machine and its `root`.
+pub(super) fn welcome(root: Found) -> anyhow::Result<Welcome> {
     // Repositories are mostly there, and git compares inode numbers.
     let of_user = std::env::var_os("HOME").and_then(|home| std::fs::metadata(home).ok());
     let mut pids = Vec::from_iter(sys::proc_text::processes().take(PIDS_MAX));
     pids.sort_unstable();
-    let welcome = Welcome {
+    Ok(Welcome {
         device: of_user.map_or(root.attr.device, |home| home.dev()),
         root,
         hostname: nix::unistd::gethostname()
             .context("read the host name")?
             .into_vec()
             .into(),
-        identity,
+        identity: blake3::hash(node::api::paths::machine().as_bytes()).into(),
         pids,
-    };
-    Ok((mirror, welcome))
+    })
 }
 
 /// Whether a process could need home's files. Call it under the mirror's lock, under which jobs start.

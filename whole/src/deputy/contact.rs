@@ -25,8 +25,8 @@ pub(super) fn follow(deputy: &Arc<Deputy>, lanes: &[Closer]) {
 }
 
 fn follow_while_busy(deputy: &Deputy, lanes: &[Closer]) -> Option<Loss> {
-    let (setup, daemon) = (&deputy.setup, deputy.setup.way.daemon());
-    let mut contact = Contact::new(setup.timeout_s.map(Duration::from_secs));
+    let (setup, daemon) = (&deputy.setup, deputy.setup.route.way.daemon());
+    let mut contact = Contact::new(setup.route.timeout_s.map(Duration::from_secs));
     let mut probe = Probe::new(daemon, &setup.host);
     loop {
         std::thread::sleep(SAMPLE_EVERY);

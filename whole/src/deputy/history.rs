@@ -3,11 +3,13 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use node::history::Histories;
 use sys::thread::lock;
 
 use super::Deputy;
+use super::mirror::Mirror;
 use crate::shared::job::Spec;
 
 /// Most bytes for one command.
@@ -28,6 +30,27 @@ impl History {
         Some(History {
             all: Histories::open(&node::cache::of_user()?)?,
             key: blake3::derive_key("homenode: directories of a whole job", &name),
+        })
+    }
+
+    /// Lists those on local disks while the deputy `waits` for its host, and no longer.
+    pub(super) fn list_during<T>(&self, mirror: &mut Mirror, waits: impl FnOnce() -> T) -> T {
+        let is_over = AtomicBool::new(false);
+        let list = || {
+            let directories = self
+                .read()
+                .into_iter()
+                .take_while(|_| !is_over.load(Relaxed));
+            directories.for_each(|directory| mirror.list_along_locally(&directory));
+        };
+        std::thread::scope(|scope| {
+            // Without the thread they are listed when the job has started.
+            let _ = std::thread::Builder::new()
+                .name("history".to_owned())
+                .spawn_scoped(scope, list);
+            let result = waits();
+            is_over.store(true, Relaxed);
+            result
         })
     }
 

@@ -3,6 +3,7 @@
 use std::io::{self, Read};
 use std::net::{IpAddr, Ipv4Addr, TcpStream};
 use std::os::fd::AsFd;
+use std::path::Path;
 use std::process::Child;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, mpsc};
@@ -74,12 +75,12 @@ struct Door {
     admitted: AtomicUsize,
 }
 
-pub(super) fn launch(setup: &Setup) -> anyhow::Result<Launched> {
-    let name = setup.way.daemon();
+pub(super) fn launch(setup: &Setup, programs: &Path) -> anyhow::Result<Launched> {
+    let name = setup.route.way.daemon();
     let daemon = name
         .map(|name| job_daemon::hold(name)?.context("the daemon that runs ssh has ended"))
         .transpose()?;
-    let is_near = setup.way == Way::Embedded;
+    let is_near = setup.route.way == Way::Embedded;
     let address = if is_near {
         IpAddr::from(Ipv4Addr::LOCALHOST)
     } else {
@@ -105,7 +106,7 @@ pub(super) fn launch(setup: &Setup) -> anyhow::Result<Launched> {
         version: cluster::load::JOBS_VERSION,
         by_daemon: taker.as_ref().map(|_| ByDaemon { port: 0, id }),
         whole: Some(wire::VERSION),
-        timeout_s: setup.timeout_s,
+        timeout_s: setup.route.timeout_s,
         ..RuntimeSetup::new(
             listener.local_addr()?,
             door.secret.to_hex(),
@@ -114,7 +115,7 @@ pub(super) fn launch(setup: &Setup) -> anyhow::Result<Launched> {
         )
     };
     let (child, log): (_, Box<dyn Read + Send>) = if is_near {
-        let (child, log) = supervisor_process::start(&setup.programs, &told)?;
+        let (child, log) = supervisor_process::start(programs, &told)?;
         (
             Some(child),
             Box::new(log.context("its runtime has no log")?),

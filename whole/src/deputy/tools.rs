@@ -63,7 +63,7 @@ fn talk(deputy: &Deputy, tool: &UnixStream) -> anyhow::Result<()> {
         Request::Describe { .. } => Ok(Reply::Described(job::Description::default())),
         Request::Examine { .. } => Ok(Reply::Examined),
         Request::Revoke { nodes, .. } => {
-            if deputy.setup.way == Way::Cluster && nodes.contains(&deputy.setup.host) {
+            if deputy.setup.route.way == Way::Cluster && nodes.contains(&deputy.setup.host) {
                 deputy.lose("it has been revoked".to_owned());
             }
             Ok(Reply::Revoked)
@@ -106,9 +106,9 @@ fn list(deputy: &Deputy) -> Listing {
         ..job::Process::default()
     };
     Listing {
-        home: deputy.setup.home.clone(),
-        cluster: deputy.setup.cluster.clone(),
-        daemon: deputy.setup.way.daemon().map(str::to_owned),
+        home: deputy.setup.route.home.clone(),
+        cluster: deputy.setup.route.cluster.clone(),
+        daemon: deputy.setup.route.way.daemon().map(str::to_owned),
         confined: deputy.setup.confined.is_some(),
         kept: Kept::Locked,
         processes: processes.iter().take(PROCESSES_MAX).map(describe).collect(),

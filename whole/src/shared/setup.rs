@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use confine::grants::Grant;
 use serde::{Deserialize, Serialize};
 
+use super::job::Spec;
+
 /// The deputy's name, and its first argument.
 pub const DEPUTY: &str = "homenode-whole";
 
@@ -17,18 +19,31 @@ pub struct Confined {
     pub net: bool,
 }
 
-/// What the deputy reads from its standard output, as JSON.
+/// What a deputy gets first, so that it can work during the login.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Setup {
+pub(crate) struct Intent {
     pub(crate) programs: PathBuf,
     pub(crate) host: String,
+    pub(crate) confined: Option<Confined>,
+    pub(crate) first_job: Box<Spec>,
+}
+
+/// What it gets when the host can be reached.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Route {
     pub(crate) way: Way,
     /// Name and key of this node, as tools know it.
     pub(crate) home: String,
     pub(crate) cluster: Option<String>,
     /// Seconds for which a silent host is waited for, if the user has set that.
     pub(crate) timeout_s: Option<u64>,
+}
+
+/// What it keeps of both.
+pub(crate) struct Setup {
+    pub(crate) host: String,
     pub(crate) confined: Option<Confined>,
+    pub(crate) route: Route,
 }
 
 /// Who starts the host's runtime.
@@ -50,7 +65,7 @@ impl Setup {
             &self.host,
             self.confined.as_ref().map_or("", |_| " --confine"),
         );
-        let option = match self.way {
+        let option = match self.route.way {
             Way::Embedded => "--embedded",
             Way::Cluster => "--on",
             Way::Ssh(_) => "--ssh",
