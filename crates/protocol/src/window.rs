@@ -13,6 +13,8 @@ const TERM_ROUND_TRIPS: u32 = 10;
 const TERM_MIN: Duration = Duration::from_millis(200);
 /// Bytes of requests that may always be under way: several of the largest, so that the other end never idles.
 const REQUESTED_BYTES_MIN: u64 = 512 << 10;
+/// A request counts as at least this part of its bytes, however many have been spared lately.
+const SHARE_MIN: f64 = 0.125;
 /// The delay that scheduling alone may add to an answer.
 const JITTER: Duration = Duration::from_micros(2500);
 
@@ -106,12 +108,16 @@ pub struct Requests {
     window: Window,
     in_flight: u64,
     delivered: u64,
+    /// The part of the requested bytes that has lately not had to move.
+    spared: f64,
 }
 
 /// A request that is under way.
 #[derive(Debug, Clone, Copy)]
 pub struct Sent {
     bytes: u64,
+    /// What it counts as in the window.
+    expected: u64,
     at: Duration,
     delivered_before: u64,
 }
@@ -134,9 +140,11 @@ impl Requests {
 
     /// Records a request that moves so many `bytes`, in either direction.
     pub fn begin(&mut self, bytes: u64, now: Duration) -> Sent {
-        self.in_flight += bytes;
+        let expected = (bytes as f64 * SHARE_MIN.max(1.0 - self.spared)) as u64;
+        self.in_flight += expected;
         Sent {
             bytes,
+            expected,
             at: now,
             delivered_before: self.delivered,
         }
@@ -150,7 +158,9 @@ impl Requests {
     /// The same for a request that has turned out to move only so many `bytes`.
     pub fn end_after(&mut self, sent: Sent, bytes: u64, now: Duration) {
         let time = now.saturating_sub(sent.at);
-        self.in_flight -= sent.bytes;
+        self.in_flight -= sent.expected;
+        let spared = 1.0 - (bytes as f64 / sent.bytes.max(1) as f64).min(1.0);
+        self.spared += (spared - self.spared) * (sent.bytes as f64 / self.bytes() as f64).min(1.0);
         self.delivered += bytes;
         self.window.add_round_trip(time + JITTER, false);
         self.window
@@ -163,6 +173,30 @@ mod tests {
     use std::collections::VecDeque;
 
     use super::*;
+
+    #[test]
+    fn more_is_requested_at_once_while_little_of_it_has_to_move() {
+        const PIECE: u64 = 64 << 10;
+        let (mut window, mut now) = (Requests::default(), Duration::ZERO);
+        // Returns how many requests have fitted into the last of some windows.
+        let mut settle = |moved| {
+            let mut count = 0;
+            for _ in 0..10 {
+                let next = || window.has_room().then(|| window.begin(PIECE, now));
+                let under_way = Vec::from_iter(std::iter::from_fn(next));
+                count = under_way.len();
+                // The link carries 1 MB a second.
+                now += Duration::from_micros(count as u64 * moved);
+                for sent in under_way {
+                    window.end_after(sent, moved, now);
+                }
+            }
+            count
+        };
+        assert_eq!(settle(1 << 10), 64);
+        let afterwards = settle(PIECE);
+        assert!(afterwards <= 9, "{afterwards}");
+    }
 
     #[test]
     fn requests_settle_near_what_fills_the_link() {
