@@ -77,14 +77,16 @@ pub(super) fn send_chunk(
     if is_allowed.is_ok() && is_awaited && index == 0 {
         mirror.plan_prefetch(node);
     }
-    let reading = is_allowed.and_then(|()| mirror.begin_read(node, index, is_awaited));
-    drop(mirror);
-    let read = reading.and_then(|reading| Ok((reading.read()?, reading)));
-    let mut mirror = lock(&deputy.mirror);
-    let fetched = read.and_then(|(chunk, reading)| match mirror.end_read(&reading, chunk) {
-        Some(chunk) => Ok(chunk),
-        None => mirror.fetch(node, index, is_awaited),
-    });
+    let fetched = match is_allowed.and_then(|()| mirror.begin_read(node, index, is_awaited)) {
+        Ok(reading) if reading.needs_lock => mirror.complete_read(&reading),
+        Ok(reading) => {
+            drop(mirror);
+            let chunk = reading.read();
+            mirror = lock(&deputy.mirror);
+            chunk.and_then(|chunk| mirror.end_read(&reading, chunk))
+        }
+        Err(errno) => Err(errno),
+    };
     let is_program = index == 0
         && fetched
             .as_ref()

@@ -177,7 +177,9 @@ fn no_message_reaches_a_file_through_a_link() {
                 4 => mirror.answer(&Request::List(node(&mut random))),
                 5 | 6 => {
                     let index = pick(&mut random, &[0, 0, u64::MAX]);
-                    let chunk = mirror.fetch(node(&mut random), index, true);
+                    let chunk = mirror
+                        .begin_read(node(&mut random), index, true)
+                        .and_then(|reading| mirror.complete_read(&reading));
                     assert_ne!(chunk.map(|chunk| chunk.data), Ok(b"secret".into()));
                 }
                 7 => mirror.validate("".as_ref(), true),

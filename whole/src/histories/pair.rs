@@ -292,7 +292,11 @@ impl Pair {
                 for index in range.start / CHUNK_BYTES..range.end.div_ceil(CHUNK_BYTES) {
                     let Some(chunk) = self.cache.get(&(version, index)) else {
                         let mut chunk = self
-                            .at_home(|mirror| mirror.fetch(id, index, true))
+                            .at_home(|mirror| {
+                                mirror
+                                    .begin_read(id, index, true)
+                                    .and_then(|reading| mirror.complete_read(&reading))
+                            })
                             .map_err(drop)?
                             .data;
                         self.deliver(usize::MAX);

@@ -25,8 +25,11 @@ pub(crate) struct Fetched {
 
 /// A read that has begun.
 pub(crate) struct Reading {
+    /// Whether the log must wait for it: on NFS an open file that is removed keeps its directory from being removed.
+    pub(crate) needs_lock: bool,
     id: NodeId,
     index: u64,
+    is_awaited: bool,
     file: Arc<File>,
     stamp: Stamp,
     has_true_version: bool,
@@ -114,8 +117,10 @@ impl Mirror {
             self.compare(id, &status);
         }
         Ok(Reading {
+            needs_lock: !self.mount_of(id).is_ok_and(|mount| mount.is_local),
             id,
             index,
+            is_awaited,
             stamp: status.stamp,
             has_true_version: self.has_true_version(id),
             trust: is_named.then(|| self.judge(id, &file)),
@@ -125,19 +130,19 @@ impl Mirror {
         })
     }
 
-    /// Ends a read. The replica has to get the updates first: they name the chunk's version. `None`: that version has
-    /// changed since the read began.
-    pub(crate) fn end_read(&mut self, reading: &Reading, chunk: Fetched) -> Option<Fetched> {
-        let is_current = |known| Revision::of(known) == reading.revision;
-        self.known(reading.id)
-            .is_ok_and(is_current)
-            .then(|| self.admit(reading, chunk))
+    /// Ends a read, and repeats it if the file has got another version meanwhile. The replica has to get the updates
+    /// first: they name the chunk's version.
+    pub(crate) fn end_read(&mut self, reading: &Reading, chunk: Fetched) -> Result<Fetched> {
+        if Revision::of(self.known(reading.id)?) == reading.revision {
+            return Ok(self.admit(reading, chunk));
+        }
+        let again = self.begin_read(reading.id, reading.index, reading.is_awaited)?;
+        self.complete_read(&again)
     }
 
-    /// Takes all three steps, so that nothing comes between them.
-    pub(crate) fn fetch(&mut self, id: NodeId, index: u64, is_awaited: bool) -> Result<Fetched> {
-        let reading = self.begin_read(id, index, is_awaited)?;
-        Ok(self.admit(&reading, reading.read()?))
+    /// Reads a chunk and ends that read, so that nothing comes between.
+    pub(crate) fn complete_read(&mut self, reading: &Reading) -> Result<Fetched> {
+        Ok(self.admit(reading, reading.read()?))
     }
 
     fn admit(&mut self, reading: &Reading, mut chunk: Fetched) -> Fetched {
@@ -158,7 +163,7 @@ mod tests {
     use crate::shared::journal::Journal;
 
     #[test]
-    fn a_read_is_void_if_either_side_writes_the_file_meanwhile() {
+    fn a_read_is_repeated_if_either_side_writes_the_file_meanwhile() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("file");
         std::fs::write(&path, "first").unwrap();
@@ -169,9 +174,9 @@ mod tests {
             let reading = mirror.begin_read(node, 0, true).unwrap();
             let chunk = reading.read().unwrap();
             act(&mut mirror);
-            mirror.end_read(&reading, chunk).map(|chunk| chunk.data)
+            mirror.end_read(&reading, chunk).unwrap().data
         };
-        assert_eq!(read_around(&Mirror::catch_up).unwrap(), b"first");
+        assert_eq!(read_around(&Mirror::catch_up), b"first");
         let write = Change::Write {
             file: Seen { node, epoch: 0 },
             offset: 0,
@@ -180,14 +185,12 @@ mod tests {
         };
         assert_eq!(
             read_around(&|mirror| _ = mirror.apply(vec![write.clone()], 1)),
-            None
+            b"job's"
         );
-        assert_eq!(read_around(&|_| {}).unwrap(), b"job's");
         let save = |mirror: &mut Mirror| {
             std::fs::write(&path, "the user's").unwrap();
             mirror.catch_up();
         };
-        assert_eq!(read_around(&save), None);
-        assert_eq!(read_around(&|_| {}).unwrap(), b"the user's");
+        assert_eq!(read_around(&save), b"the user's");
     }
 }
