@@ -48,10 +48,6 @@ pub(crate) mod untold;
 pub(crate) mod view;
 pub mod wire;
 
-/// A directory with more subdirectories is a collection of unrelated things, such as packages. Prefetching does not
-/// pass through it.
-pub(crate) const SUBDIRECTORIES_MAX: usize = 48;
-
 /// Returns a path that leads to an open file, for calls that take no descriptor.
 pub(crate) fn by_proc(fd: &impl std::os::fd::AsRawFd) -> std::path::PathBuf {
     format!("/proc/self/fd/{}", fd.as_raw_fd()).into()

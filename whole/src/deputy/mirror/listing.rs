@@ -5,13 +5,13 @@ use std::mem::MaybeUninit;
 use std::path::{Component, Path};
 
 use confine::hints::Denial;
+use predictor::SUBDIRECTORIES_MAX;
 use replica::{Kind, Name, NodeId, Place, Request, Update};
 use rustix::fs::RawDir;
 use rustix::io::{Errno, Result};
 
 use super::Mirror;
 use super::mounts::Mount;
-use crate::shared::SUBDIRECTORIES_MAX;
 
 /// Entries that home examines in about the time of a round trip over Wi-Fi. A lookup gets the whole listing if that is no longer than
 /// so many for each request that its directory has had.

@@ -1,4 +1,4 @@
-//! Runs ahead of a job that reads a whole tree, as grep, tar and make do. Pure.
+//! Runs ahead of a job that reads a whole tree, as grep, tar and make do.
 //!
 //! A *sweep* begins at a miss, if the job has read most files of the last directories that it has been in. It goes on
 //! in the job's order, as far as its hits pay for it: so it speeds up like TCP's slow start, and wastes at most a part
@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
-use replica::{Name, NodeId};
 
-use super::{AHEAD_BYTES_MAX, FILE_BYTES};
+use crate::tree::{Id, Name};
+use crate::{AHEAD_BYTES_MAX, FILE_BYTES};
 
 /// The directories by which a job is judged, and the fewest files that it has to have read there.
 const DIRECTORIES: usize = 8;
@@ -22,18 +22,18 @@ const LISTINGS_AHEAD: usize = 16;
 /// Most bytes of one file. The job's reads fetch the rest ahead.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Home's directories, as far as the replica has them.
-pub(super) trait Tree {
-    fn listing(&mut self, dir: NodeId) -> Option<Arc<Listing>>;
+/// Home's directories, as far as they are known.
+pub(crate) trait Directories {
+    fn listing(&mut self, dir: Id) -> Option<Arc<Listing>>;
     /// Asks home for a listing, if it is missing. Returns whether [`Sweep::note_listed`] will follow.
-    fn ask(&mut self, dir: NodeId) -> bool;
+    fn ask(&mut self, dir: Id) -> bool;
     /// `None`: the directory above belongs to another tree.
-    fn parent(&self, dir: NodeId) -> Option<NodeId>;
+    fn parent(&self, dir: Id) -> Option<Id>;
 }
 
 /// The entries of a directory in the two orders in which tools walk them.
 #[derive(Default)]
-pub(super) struct Listing {
+pub(crate) struct Listing {
     by_name: Entries,
     as_listed: Entries,
 }
@@ -41,16 +41,16 @@ pub(super) struct Listing {
 #[derive(Default, Clone)]
 struct Entries {
     /// With their sizes.
-    files: Vec<(NodeId, u64)>,
-    directories: Vec<NodeId>,
+    files: Vec<(Id, u64)>,
+    directories: Vec<Id>,
 }
 
 impl Listing {
-    pub(super) fn new(
-        mut files: Vec<(Name, NodeId, u64)>,
-        mut directories: Vec<(Name, NodeId)>,
+    pub(crate) fn new(
+        mut files: Vec<(Name, Id, u64)>,
+        mut directories: Vec<(Name, Id)>,
     ) -> Listing {
-        let entries = |files: &[(Name, NodeId, u64)], directories: &[(Name, NodeId)]| Entries {
+        let entries = |files: &[(Name, Id, u64)], directories: &[(Name, Id)]| Entries {
             files: files.iter().map(|(_, id, size)| (*id, *size)).collect(),
             directories: directories.iter().map(|(_, id)| *id).collect(),
         };
@@ -74,7 +74,7 @@ impl Listing {
 
 /// A directory that a sweep is in, and its next file and subdirectory.
 struct Frame {
-    dir: NodeId,
+    dir: Id,
     listing: Arc<Listing>,
     file: usize,
     directory: usize,
@@ -88,23 +88,23 @@ struct Visit {
 }
 
 #[derive(Default)]
-pub(super) struct Sweep {
-    read: HashSet<NodeId>,
-    visits: HashMap<NodeId, Visit>,
+pub(crate) struct Sweep {
+    read: HashSet<Id>,
+    visits: HashMap<Id, Visit>,
     /// The directories that the job has begun to read last, the latest last.
-    recent: VecDeque<NodeId>,
+    recent: VecDeque<Id>,
     /// The last file that it has read, and its directory.
-    last: (NodeId, NodeId),
+    last: (Id, Id),
     /// Above 0 if it takes files in the order of their listing, in which home has numbered them.
     order: i32,
     is_as_listed: bool,
     /// The outermost first.
     frames: Vec<Frame>,
     /// The listings that have been asked for, and whether the answer has come.
-    asked: HashMap<NodeId, bool>,
+    asked: HashMap<Id, bool>,
     is_blocked: bool,
     /// The files that sweeps have passed and the job has not read, with their costs.
-    passed: HashMap<NodeId, u64>,
+    passed: HashMap<Id, u64>,
     /// The bytes that this sweep has begun with, has spent, and has seen read.
     granted: u64,
     spent: u64,
@@ -116,7 +116,7 @@ pub(super) struct Sweep {
 
 impl Sweep {
     /// Records that the job reads a `file` in `dir`.
-    pub(super) fn note_read(&mut self, tree: &impl Tree, dir: NodeId, file: NodeId) {
+    pub(crate) fn note_read(&mut self, tree: &impl Directories, dir: Id, file: Id) {
         if !self.read.insert(file) {
             return;
         }
@@ -144,10 +144,10 @@ impl Sweep {
     }
 
     /// Records that the job waits for a `file` in `dir`. `unit`: the bytes of a round trip.
-    pub(super) fn note_miss(
+    pub(crate) fn note_miss(
         &mut self,
-        tree: &mut impl Tree,
-        (dir, file): (NodeId, NodeId),
+        tree: &mut impl Directories,
+        (dir, file): (Id, Id),
         unit: u64,
     ) {
         let is_foreseen = self.passed.contains_key(&file);
@@ -194,18 +194,18 @@ impl Sweep {
     }
 
     /// Records that home has answered a request for a listing, or has refused it.
-    pub(super) fn note_listed(&mut self, dir: NodeId) {
+    pub(crate) fn note_listed(&mut self, dir: Id) {
         self.asked.insert(dir, true);
         self.is_blocked = false;
     }
 
     /// Whether the job has read most of what this sweep has passed.
-    pub(super) fn pays(&self) -> bool {
+    pub(crate) fn pays(&self) -> bool {
         self.hits > 0 && 2 * self.hits >= self.spent
     }
 
     /// Whether the job has read most files of the last directories before `dir`.
-    fn is_dense(&self, tree: &mut impl Tree, dir: NodeId) -> bool {
+    fn is_dense(&self, tree: &mut impl Directories, dir: Id) -> bool {
         let (mut read, mut all) = (0, 0);
         for dir in self.recent.iter().filter(|recent| **recent != dir) {
             let files = tree
@@ -217,7 +217,7 @@ impl Sweep {
     }
 
     /// Whether the job has read other files in the tree of `dir`.
-    fn is_amid_reads(&self, tree: &impl Tree, dir: NodeId) -> bool {
+    fn is_amid_reads(&self, tree: &impl Directories, dir: Id) -> bool {
         let mut upwards = std::iter::successors(Some(dir), |dir| tree.parent(*dir));
         upwards.any(|dir| {
             self.visits
@@ -226,13 +226,13 @@ impl Sweep {
         })
     }
 
-    pub(super) fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         let allowed = self.granted + self.hits + (self.hits / 2).min(AHEAD_BYTES_MAX);
         !self.frames.is_empty() && !self.is_blocked && self.spent < allowed
     }
 
     /// Returns the next file to fetch, and how many of its bytes.
-    pub(super) fn next(&mut self, tree: &mut impl Tree) -> Option<(NodeId, u64)> {
+    pub(crate) fn next(&mut self, tree: &mut impl Directories) -> Option<(Id, u64)> {
         while self.has_work() {
             let frame = self.frames.last_mut()?;
             let entries = frame.listing.entries(self.is_as_listed);
@@ -254,7 +254,7 @@ impl Sweep {
         None
     }
 
-    fn descend(&mut self, tree: &mut impl Tree, dir: NodeId) {
+    fn descend(&mut self, tree: &mut impl Directories, dir: Id) {
         let listing = tree.listing(dir);
         self.is_blocked = listing.is_none() && self.awaits(tree, dir);
         if let Some(frame) = self.frames.last_mut().filter(|_| !self.is_blocked) {
@@ -278,7 +278,7 @@ impl Sweep {
     }
 
     /// Goes on behind `done` in the directory above, if the job has been in another place of that tree, too.
-    fn climb(&mut self, tree: &mut impl Tree, done: NodeId) -> Option<()> {
+    fn climb(&mut self, tree: &mut impl Directories, done: Id) -> Option<()> {
         let dir = tree.parent(done)?;
         let is_broad = |visit: &Visit| visit.subdirectories + usize::from(visit.files > 0) > 1;
         self.visits.get(&dir).filter(|visit| is_broad(visit))?;
@@ -297,7 +297,7 @@ impl Sweep {
         Some(())
     }
 
-    fn enter(&mut self, tree: &mut impl Tree, frame: Frame) {
+    fn enter(&mut self, tree: &mut impl Directories, frame: Frame) {
         let directories = &frame.listing.entries(self.is_as_listed).directories;
         for dir in directories
             .iter()
@@ -312,7 +312,7 @@ impl Sweep {
     }
 
     /// Asks for the listing of `dir`, once. Returns whether the answer is still to come.
-    fn awaits(&mut self, tree: &mut impl Tree, dir: NodeId) -> bool {
+    fn awaits(&mut self, tree: &mut impl Directories, dir: Id) -> bool {
         !*self.asked.entry(dir).or_insert_with(|| !tree.ask(dir))
     }
 }
@@ -328,40 +328,39 @@ mod tests {
     /// Names are in another order than ids.
     #[derive(Default)]
     struct Decimal {
-        listed: HashSet<NodeId>,
-        asked: Vec<NodeId>,
+        listed: HashSet<Id>,
+        asked: Vec<Id>,
     }
 
-    fn listing(dir: NodeId) -> Listing {
-        let name =
-            |number: u64| Name::new(format!("{:02}", number * 13 % 20).as_bytes()).expect("a name");
+    fn listing(dir: Id) -> Listing {
+        let name = |number: u64| Name::from(format!("{:02}", number * 13 % 20).as_bytes());
         let files =
-            (0..20).map(|number| (name(number), NodeId(1_000_000 + 100 * dir.0 + number), SIZE));
-        let directories = (0..10).map(|number| (name(number), NodeId(10 * dir.0 + number)));
+            (0..20).map(|number| (name(number), Id(1_000_000 + 100 * dir.0 + number), SIZE));
+        let directories = (0..10).map(|number| (name(number), Id(10 * dir.0 + number)));
         Listing::new(
             files.collect(),
             directories.filter(|(_, id)| id.0 < 10_000).collect(),
         )
     }
 
-    impl Tree for Decimal {
-        fn listing(&mut self, dir: NodeId) -> Option<Arc<Listing>> {
+    impl Directories for Decimal {
+        fn listing(&mut self, dir: Id) -> Option<Arc<Listing>> {
             self.listed.contains(&dir).then(|| Arc::new(listing(dir)))
         }
 
-        fn ask(&mut self, dir: NodeId) -> bool {
+        fn ask(&mut self, dir: Id) -> bool {
             self.asked
                 .extend((!self.listed.contains(&dir)).then_some(dir));
             !self.listed.contains(&dir)
         }
 
-        fn parent(&self, dir: NodeId) -> Option<NodeId> {
-            (dir.0 >= 10).then_some(NodeId(dir.0 / 10))
+        fn parent(&self, dir: Id) -> Option<Id> {
+            (dir.0 >= 10).then_some(Id(dir.0 / 10))
         }
     }
 
     /// Returns each file of the tree of `dir` with its directory.
-    fn walk(dir: NodeId, is_as_listed: bool) -> Vec<(NodeId, NodeId)> {
+    fn walk(dir: Id, is_as_listed: bool) -> Vec<(Id, Id)> {
         let Entries { files, directories } = listing(dir).entries(is_as_listed).clone();
         let below = directories
             .into_iter()
@@ -374,7 +373,7 @@ mod tests {
     }
 
     /// Returns the misses of a job with these `reads`, and the files that are fetched in vain.
-    fn run(reads: impl IntoIterator<Item = (NodeId, NodeId)>) -> (usize, usize) {
+    fn run(reads: impl IntoIterator<Item = (Id, Id)>) -> (usize, usize) {
         let (mut sweep, mut tree) = (Sweep::default(), Decimal::default());
         let (mut fetched, mut misses) = (HashSet::default(), 0);
         for (dir, file) in reads {
@@ -400,7 +399,7 @@ mod tests {
     #[test]
     fn a_job_that_reads_a_whole_tree_in_either_order_soon_stops_missing() {
         for is_as_listed in [false, true] {
-            let reads = walk(NodeId(1), is_as_listed);
+            let reads = walk(Id(1), is_as_listed);
             assert_eq!(reads.len(), 22_220);
             let (misses, in_vain) = run(reads);
             assert!(misses < 40 && in_vain == 0, "{misses}, {in_vain}");
@@ -409,12 +408,12 @@ mod tests {
 
     #[test]
     fn a_sweep_stays_in_the_tree_that_the_job_reads() {
-        assert_eq!(run(walk(NodeId(12), false)).1, 0);
+        assert_eq!(run(walk(Id(12), false)).1, 0);
     }
 
     #[test]
     fn a_job_that_reads_little_gets_little() {
-        let all = walk(NodeId(1), false);
+        let all = walk(Id(1), false);
         assert_eq!(run(all.iter().copied().step_by(3)).1, 0);
         for read in [100, 1000, 10_000] {
             let (_, in_vain) = run(all.iter().copied().take(read));
@@ -426,7 +425,7 @@ mod tests {
     #[test]
     fn sweeps_in_vain_become_rare() {
         // Whole directories, far from each other.
-        let directories = (0..100).map(|number| NodeId(1000 + number * 379 % 1000));
+        let directories = (0..100).map(|number| Id(1000 + number * 379 % 1000));
         let (misses, in_vain) = run(directories.flat_map(|dir| walk(dir, false)));
         assert!(in_vain < 2000, "{misses}, {in_vain}");
     }
