@@ -1,5 +1,6 @@
 //! Home's side: which host holds which delegation, and what a change recalls.
 
+mod contents;
 mod prefetch;
 mod revalidation;
 mod trail;
@@ -87,6 +88,8 @@ struct Granted {
     absent: Vec<Vec<u8>>,
     /// For a directory: the limit that its listing has exceeded.
     too_large: usize,
+    /// For a directory: the entries that have been offered last.
+    spread: Option<prefetch::Spread>,
     /// It is a regular file that has to be examined anew to be opened.
     is_attrs_only: bool,
 }
@@ -121,6 +124,7 @@ pub struct Server<F> {
     batches: HashMap<HostId, Batch>,
     last_id: DelegationId,
     prefetcher: prefetch::Prefetcher,
+    predictors: HashMap<HostId, predictor::Predictor>,
     trail: trail::Trail,
     walk: walk::Walk,
     revalidation: revalidation::Revalidation,
@@ -157,6 +161,7 @@ impl<F: FileSystem> Server<F> {
             batches: HashMap::default(),
             last_id: 0,
             prefetcher: prefetch::Prefetcher::default(),
+            predictors: HashMap::default(),
             trail: trail::Trail::default(),
             walk: walk::Walk::default(),
             revalidation: revalidation::Revalidation::default(),
@@ -294,6 +299,7 @@ impl<F: FileSystem> Server<F> {
             holders: Vec::new(),
             absent: Vec::new(),
             too_large: 0,
+            spread: None,
             is_attrs_only,
         };
         self.granted.insert(id, granted);
@@ -482,6 +488,7 @@ impl<F: FileSystem> Server<F> {
 
     /// Recalls all delegations.
     pub fn recall_all(&mut self) {
+        self.predictors.clear();
         Vec::from_iter(self.granted.keys().copied())
             .into_iter()
             .for_each(|id| self.recall_one(id));
@@ -529,5 +536,6 @@ impl<F: FileSystem> Server<F> {
         let all = Vec::from_iter(self.granted.keys().chain(self.recalled.keys()).copied());
         all.into_iter().for_each(|id| self.forget(host, id));
         self.batches.remove(&host);
+        self.predictors.remove(&host);
     }
 }

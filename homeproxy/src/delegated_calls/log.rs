@@ -174,7 +174,7 @@ fn apply(
         }
         Op::Used { program, paths } => {
             if host.may_resolve.load(SeqCst) {
-                lock(&delegations.state).server.used(host.number, &paths);
+                delegations.grant(host, |server| server.used(host.number, &paths));
             }
             job.history.record(program, paths);
         }

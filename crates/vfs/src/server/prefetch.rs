@@ -1,18 +1,18 @@
 //! Grants that no guest has asked for yet.
 //!
-//! A program that misses one file of a directory mostly needs its neighbours next. So a miss also brings those, as far as
-//! that costs about two round trips. It descends only into directories that are named like others in which guests have
-//! opened files, such as `__pycache__`.
+//! A program that misses one file of a directory mostly needs its neighbours next. So a miss also brings their
+//! attributes, as far as that costs about two round trips, and [some of their contents](super::contents). It descends
+//! only into directories that are named like others in which guests have opened files, such as `__pycache__`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use foldhash::{HashMap, HashSet};
+use foldhash::HashSet;
 
 use super::{FileSystem, HostId, SMALL_LISTING_MAX, Server};
 use crate::listing::Listing;
-use crate::messages::{Content, DATA_MAX, DelegationId, Inode, Kind, Need, Update, Want};
+use crate::messages::{DATA_MAX, DelegationId, Inode, Kind, Need, Update, Want};
 use crate::path;
 
 /// Half the time in which home examines one file.
@@ -21,9 +21,11 @@ const COST: Duration = Duration::from_micros(12);
 const MISS: Duration = Duration::from_micros(250);
 /// Files that each miss of a job adds to what the next may bring: a short program gets next to nothing.
 const FILES_PER_MISS: usize = 8;
-/// Content that a miss may bring for each file that it may examine, and in all.
-const BYTES_PER_FILE: u64 = 8 << 10;
-pub(super) const BYTES_MAX: u64 = 2 * DATA_MAX;
+/// Content that a miss buys for each file that it may examine, and in all.
+const BYTES_PER_FILE: u64 = 4 << 10;
+const UNIT_MAX: u64 = DATA_MAX / 2;
+/// The largest file that comes with its attributes.
+const EXPECTED_BYTES_MAX: u64 = 64 << 10;
 /// Names that are passed over in the time of examining one.
 const VISITS_PER_FILE: usize = 16;
 /// Most endings and names that are learned.
@@ -41,32 +43,15 @@ pub(super) struct Prefetcher {
     pub(super) guesses: usize,
     /// Endings of the directories that guests have opened.
     listed: HashSet<Vec<u8>>,
-    /// Endings of the files that guests have opened. Only the content of such files is prefetched.
-    endings: HashMap<Vec<u8>, Allowance>,
-    /// Names of the directories of those files.
+    /// Names of the directories in which guests have opened files.
     directories: HashSet<Vec<u8>>,
 }
 
-/// Slow start for the files with one ending: each miss allows four times as many guesses as the last. So one `.py` among
-/// a thousand `.pyc` brings few of its kind.
-#[derive(Default)]
-struct Allowance {
-    granted: usize,
-    left: usize,
-}
-
-impl Allowance {
-    fn renew(&mut self) {
-        self.granted = self.granted.saturating_mul(4).max(2 * FILES_PER_MISS);
-        self.left = self.granted;
-    }
-
-    fn take(&mut self) -> bool {
-        self.left
-            .checked_sub(1)
-            .map(|left| self.left = left)
-            .is_some()
-    }
+/// The entries of a directory that have been offered.
+pub(super) struct Spread {
+    pub(super) listing: Arc<Listing>,
+    /// Counts the grants among them.
+    pub(super) offers: u64,
 }
 
 fn name(path: &[u8]) -> &[u8] {
@@ -122,10 +107,6 @@ impl<F: FileSystem> Server<F> {
         if is_directory {
             learn(&mut prefetcher.listed, ending(at));
         } else {
-            let endings = &mut prefetcher.endings;
-            if is_opened && (endings.len() < LEARNED_MAX || endings.contains_key(ending(at))) {
-                endings.entry(ending(at).to_vec()).or_default().renew();
-            }
             learn(&mut prefetcher.directories, name(parent));
         }
         // The hosts that hold a directory mostly need the same files of it, which are examined only once.
@@ -139,15 +120,14 @@ impl<F: FileSystem> Server<F> {
         let beside = (!is_directory || !ending(at).is_empty()).then(|| parent.to_vec());
         let queue = inside.into_iter().chain(beside).collect();
         self.spread(host, queue, files, is_opened);
+        if let Some(id) = id.filter(|_| is_opened && !is_directory) {
+            self.predict_after_miss(host, id, UNIT_MAX.min(files as u64 * BYTES_PER_FILE));
+        }
     }
 
     /// Grants `host` a file that its guest has just written, if guests have missed others with its ending.
     pub fn offer_output(&mut self, host: HostId, at: &[u8]) {
-        let allowance = self.prefetcher.endings.get_mut(ending(at));
-        if !ending(at).is_empty()
-            && self.files.load() < FULL_FOR_GUESSES
-            && allowance.is_some_and(Allowance::take)
-        {
+        if self.expects_type(host, at) && self.files.load() < FULL_FOR_GUESSES {
             self.grant(host, at, Need::Open);
         }
     }
@@ -158,11 +138,23 @@ impl<F: FileSystem> Server<F> {
         let parent = path::split(at).and_then(|(parent, _)| self.by_path.get(parent).copied());
         let is_searched =
             |id| self.is_held_by(host, id) && self.inode(id).is_some_and(Inode::is_searchable);
-        let allowance = self.prefetcher.endings.get(ending(at));
-        let is_likely = ending(at).len() > 1 && allowance.is_some_and(|of| of.left > 0);
-        if is_likely && parent.is_some_and(is_searched) && self.revalidation.is_empty() {
-            let mut bytes = FILES_PER_MISS as u64 * BYTES_PER_FILE;
-            self.offer(host, at, &mut bytes, &mut VecDeque::new());
+        let is_small = |inode: &Inode| {
+            matches!(
+                inode.kind,
+                Kind::File {
+                    size: ..=EXPECTED_BYTES_MAX,
+                    ..
+                }
+            )
+        };
+        if self.expects_type(host, at)
+            && parent.is_some_and(is_searched)
+            && self.revalidation.is_empty()
+            && at.len() < path::PATH_MAX
+            && let Some(id) = self.find(at, Need::Open, true)
+            && self.inode(id).is_some_and(is_small)
+        {
+            self.offer_file(host, id);
         }
     }
 
@@ -186,7 +178,7 @@ impl<F: FileSystem> Server<F> {
     }
 
     /// Grants up to so many `files` in the directories of `queue`, and below them.
-    fn spread(
+    pub(super) fn spread(
         &mut self,
         host: HostId,
         mut queue: VecDeque<Vec<u8>>,
@@ -194,27 +186,35 @@ impl<F: FileSystem> Server<F> {
         has_opened: bool,
     ) {
         let mut visits = files * VISITS_PER_FILE;
-        let mut bytes = (files as u64 * BYTES_PER_FILE).min(BYTES_MAX);
         while visits > 0
             && let Some(directory) = queue.pop_front()
         {
             // Not all of `/etc`, for a program that has opened `/etc/passwd`.
             let is_deep = directory.iter().filter(|byte| **byte == b'/').count() >= 2;
             let id = self.by_path.get(&directory).copied().filter(|_| is_deep);
-            let Some(listing) = id.and_then(|id| self.entries(host, id, has_opened)) else {
+            let Some((id, listing)) =
+                id.and_then(|id| Some((id, self.entries(host, id, has_opened)?)))
+            else {
                 continue;
             };
+            let before = self.prefetcher.guesses;
             for name in listing.names().filter(|name| !name.starts_with(b".")) {
                 if visits == 0 || self.files.load() > FULL_FOR_GUESSES {
-                    return;
+                    visits = 0;
+                    break;
                 }
                 let at = path::join(&directory, name);
-                let mut examined = usize::from(self.offer(host, &at, &mut bytes, &mut queue));
+                let mut examined = usize::from(self.offer(host, &at, &mut queue));
                 for inner in self.first_entries(host, &at) {
-                    examined += usize::from(self.offer(host, &inner, &mut bytes, &mut queue));
+                    examined += usize::from(self.offer(host, &inner, &mut queue));
                 }
                 self.prefetcher.guesses += examined;
                 visits = visits.saturating_sub(1.max(examined * VISITS_PER_FILE));
+            }
+            if let Some(granted) = self.granted.get_mut(&id) {
+                let earlier = granted.spread.as_ref().map_or(0, |spread| spread.offers);
+                let offers = earlier + (self.prefetcher.guesses - before) as u64;
+                granted.spread = Some(Spread { listing, offers });
             }
         }
     }
@@ -239,42 +239,19 @@ impl<F: FileSystem> Server<F> {
         names.map(|name| path::join(at, name)).collect()
     }
 
-    /// Grants one entry, with its content if `bytes` allow. Returns whether that took an examination.
-    fn offer(
-        &mut self,
-        host: HostId,
-        at: &[u8],
-        bytes: &mut u64,
-        queue: &mut VecDeque<Vec<u8>>,
-    ) -> bool {
+    /// Grants the attributes of one entry. Returns whether that took an examination.
+    fn offer(&mut self, host: HostId, at: &[u8], queue: &mut VecDeque<Vec<u8>>) -> bool {
         let found = self.find(at, Need::Open, true);
         let Some(id) = found.filter(|_| at.len() < path::PATH_MAX) else {
             return true;
         };
-        let mut need = Need::Attrs;
-        match self.inode(id).map(|inode| inode.kind.clone()) {
-            Some(Kind::Directory(_)) if self.prefetcher.directories.contains(name(at)) => {
-                queue.push_back(at.to_vec())
-            }
-            Some(Kind::File { size, content })
-                if size <= *bytes
-                    && !self.is_private(id)
-                    && (content == Content::Unexamined
-                        || !self.is_held_by(host, id) && self.trail.take_allowance(at))
-                    && self.files.is_readable(id)
-                    && (self.prefetcher.endings.get_mut(ending(at)))
-                        .is_some_and(Allowance::take) =>
-            {
-                (*bytes, need) = (*bytes - size, Need::Open);
-            }
-            _ => {}
+        if self.inode(id).is_some_and(Inode::is_directory)
+            && self.prefetcher.directories.contains(name(at))
+        {
+            queue.push_back(at.to_vec());
         }
-        self.complete(id, need);
-        let is_sent = self.send(host, id);
-        if need == Need::Open {
-            self.push(host, Update::Prefetch(id));
-        }
-        is_sent
+        self.complete(id, Need::Attrs);
+        self.send(host, id)
     }
 
     /// Grants what a program has used the last time. Returns `false` if nothing more can be granted.

@@ -3,7 +3,7 @@
 
 use foldhash::HashMap;
 
-use super::prefetch::{BYTES_MAX, FULL_FOR_GUESSES, ending};
+use super::prefetch::{FULL_FOR_GUESSES, ending};
 use super::{FileSystem, HostId, Server};
 use crate::messages::{DATA_MAX, Kind, Update, Want};
 use crate::path::PATH_MAX;
@@ -11,8 +11,9 @@ use crate::path::PATH_MAX;
 /// Most bytes that the trail takes, and what a step counts for besides its path.
 const TRAIL_BYTES_MAX: usize = 16 << 20;
 const STEP_BYTES: usize = 128;
-/// Steps that are considered after one miss.
+/// Steps that are considered after one miss, and most content that it brings.
 const STEPS_MAX: usize = 256;
+const BYTES_MAX: u64 = 2 * DATA_MAX;
 /// Offers that a path earns those with its ending, when one more host has used it. So headers are offered, and sources are not.
 const OFFERS_PER_USE: usize = 3;
 
@@ -49,6 +50,7 @@ impl Trail {
 impl<F: FileSystem> Server<F> {
     /// Records that guests of `host` have used these `paths`.
     pub fn used(&mut self, host: HostId, paths: &[Want]) {
+        self.predict_after_use(host, paths);
         let Trail {
             steps,
             index,
