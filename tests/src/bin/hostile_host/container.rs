@@ -404,6 +404,7 @@ pub(super) fn run(setup: &RuntimeSetup, outside: &str, port: u16) {
         now,
         waited: Duration::ZERO,
         misses: 0,
+        locked: Duration::ZERO,
         incomplete: Vec::new(),
     };
     container.tell(&ToHome::Ended(1, Ok(ending)));

@@ -9,7 +9,8 @@ use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::io::{Errno, Result};
 
 use super::Mirror;
-use super::content::{errno, read_chunk};
+use super::content::errno;
+use super::reads::read_chunk;
 use super::status::Status;
 use crate::shared::entries::conflict_names;
 
