@@ -132,11 +132,13 @@ fn headers_are_prefetched_in_a_directory_that_changes() {
     let Some(pair) = pair(Shape::new(20.0, 1000.0), false) else {
         return;
     };
+    // Directly in the home directory they would be private.
     sh(
         &pair,
-        "for n in $(seq 60); do echo $n > $n.h; done; sleep 1.1",
+        "mkdir src; for n in $(seq 60); do echo $n > src/$n.h; done; sleep 1.1",
     );
-    let reads = r#"perl -e 'for (1 .. 60) { open F, ">$_.o" if $_ % 10 == 1; open F, "$_.h" }'"#;
+    let reads =
+        r#"perl -e 'for (1 .. 60) { open F, ">src/$_.o" if $_ % 10 == 1; open F, "src/$_.h" }'"#;
     let more = round_trips(&pair, reads).saturating_sub(round_trips(&pair, "perl -e 1"));
     assert!(more < 55, "{more} round trips more than for the start");
 }

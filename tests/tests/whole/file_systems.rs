@@ -88,6 +88,8 @@ fn campaign_on_sshfs() {
             "lock_names::equal_versions",
             "looks::access_control_lists",
             "versions::an_edit_by_another_link",
+            // It has no files without names.
+            "mounts::files_that_home_lacks",
             // Its times are whole seconds, so the native run of make goes wrong.
             "files::a_build_is_right",
             // No host keeps its contents, and its times hide a write through a mapping.

@@ -42,16 +42,10 @@ impl Mirror {
 
     /// Makes a change that the job has not seen yet. So a name that is taken is no conflict.
     fn make_first(&mut self, change: &Change) -> Result<()> {
-        match change {
-            Change::Create { place, .. }
-            | Change::Link { place, .. }
-            | Change::Rename {
-                to: place,
-                replaced: None,
-                ..
-            } if self.begin_change_at(place)?.is_some() => Err(Errno::EXIST),
-            _ => self.make(change),
-        }
+        self.applying.is_first = true;
+        let made = self.make(change);
+        self.applying.is_first = false;
+        made
     }
 
     fn allocate(&mut self, file: Seen, range: Range<u64>, keeps_size: bool) -> Result<()> {
@@ -65,5 +59,54 @@ impl Mirror {
         let allocated = rustix::fs::fallocate(self.writer(file, true)?, flags, range.start, bytes);
         // No times will follow a call that has failed.
         allocated.inspect_err(|_| _ = (!was_open).then(|| self.finish_file(file.node)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+    use replica::{Kind, Name, NodeId, Place};
+
+    use super::*;
+    use crate::shared::journal::Journal;
+
+    /// Home takes and releases the lock all the time, and so also within each step of an attempt.
+    #[test]
+    fn a_lock_that_home_takes_during_an_attempt_is_no_conflict() {
+        let home = tempfile::tempdir().unwrap();
+        let (path, is_over) = (home.path().join("lock"), AtomicBool::new(false));
+        let (mut mirror, root) =
+            Mirror::new(home.path(), "host", Journal::new().unwrap(), None).unwrap();
+        mirror.list_along("/lock".as_ref());
+        let attempt = |number| Attempt::Create {
+            place: Place {
+                dir: root.id,
+                name: Name::new(b"lock").unwrap(),
+            },
+            node: NodeId(NodeId::FIRST_OF_HOST.0 + number),
+            kind: Kind::Symlink,
+            mode: 0o777,
+            target: b"job".to_vec().into(),
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                while !is_over.load(Relaxed) {
+                    let taken = std::os::unix::fs::symlink("home", &path);
+                    taken
+                        .iter()
+                        .for_each(|()| std::fs::remove_file(&path).unwrap());
+                }
+            });
+            for number in 0..2000 {
+                if matches!(mirror.attempt(attempt(number), |_| Ok(())), Verdict::Made) {
+                    // It fails if the job's link has got another name.
+                    let _ = std::fs::read_link(&path)
+                        .map(|to| (to.as_os_str() == "job").then(|| std::fs::remove_file(&path)));
+                }
+            }
+            is_over.store(true, Relaxed);
+        });
+        assert_eq!(mirror.take_problems(), [""; 0]);
     }
 }

@@ -31,7 +31,7 @@ impl Mirror {
             return Err(Errno::INVAL);
         }
         let can_merge = kind == Kind::Directory || kind == Kind::File && new.joins;
-        let place = match self.begin_change_at(place)? {
+        let place = match self.begin_naming(place)? {
             Some(other) if can_merge && self.known(other)?.identity.kind == kind => {
                 self.merge(place, id)?;
                 return self.lock_directory(new);

@@ -20,6 +20,8 @@ pub(super) struct Applying {
     pub(super) changed: HashMap<NodeId, u32>,
     /// The files that it has written while a process at home could do the same unseen.
     pub(super) shared: Vec<NodeId>,
+    /// Whether the job waits for the present change, and has not seen it yet.
+    pub(super) is_first: bool,
     /// See [`Mirror::note_synced`].
     pub(super) synced: Option<Result<()>>,
     /// The last entry that home has applied, and the last up to which it lacks nothing.
@@ -139,6 +141,14 @@ impl Mirror {
         }
         self.begin_change(place.dir)?;
         self.observe(place)
+    }
+
+    /// The same for a name that the job takes to be free. One look decides: home may take the name at any moment.
+    pub(super) fn begin_naming(&mut self, place: &Place) -> Result<Option<NodeId>> {
+        match self.begin_change_at(place)? {
+            Some(_) if self.applying.is_first => Err(Errno::EXIST),
+            other => Ok(other),
+        }
     }
 
     /// Whether home has written a file since the job has seen it.

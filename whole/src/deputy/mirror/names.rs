@@ -9,7 +9,7 @@ use super::Mirror;
 impl Mirror {
     pub(super) fn link(&mut self, place: &Place, id: NodeId) -> Result<()> {
         self.begin_change(id)?;
-        let place = match self.begin_change_at(place)? {
+        let place = match self.begin_naming(place)? {
             Some(other) if other == id => return Ok(()),
             Some(other) if self.have_same_content([id, other]) => {
                 self.conflicts.differing_places.insert(place.clone());
@@ -102,7 +102,10 @@ impl Mirror {
         let mut to = replaced.map_or(to.clone(), |replaced| {
             self.conflicts.follow(to, replaced.node)
         });
-        let mut other = self.begin_change_at(&to)?;
+        let mut other = match replaced {
+            Some(_) => self.begin_change_at(&to)?,
+            None => self.begin_naming(&to)?,
+        };
         let is_expected = |other| {
             replaced.is_some_and(|seen| {
                 seen.node == other
