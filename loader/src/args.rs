@@ -297,11 +297,11 @@ impl Args {
     }
 
     /// Returns what a whole job does.
-    pub(crate) fn task(&self) -> whole::Task {
+    pub(crate) fn work(&self) -> whole::Work {
         match (self.fetch, self.discard) {
-            (true, _) => whole::Task::Fetch,
-            (_, true) => whole::Task::Discard,
-            _ => whole::Task::Command,
+            (true, _) => whole::Work::Fetch,
+            (_, true) => whole::Work::Discard,
+            _ => whole::Work::Command,
         }
     }
 

@@ -13,7 +13,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<i32> {
         "mosexec --whole works only outside of a job of mosexec: start it there"
     );
     whole::run(&whole::Options {
-        task: args.task(),
+        work: args.work(),
         timeout_s: args.host_timeout,
         confined: args.confine.then(|| confined(args)).transpose()?,
         command: args.command.clone(),

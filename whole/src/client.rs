@@ -18,7 +18,7 @@ use anyhow::{Context, bail};
 use nix::poll::PollFlags;
 
 use crate::shared::console::{Console, FromLeader, ToLeader};
-use crate::shared::job::{NOT_WRITTEN, Task};
+use crate::shared::job::{NOT_WRITTEN, Work};
 use crate::shared::requests::{Reply, Request, Started};
 use crate::shared::setup::Confined;
 use crate::shared::{journal, local, threads, untold, view};
@@ -37,7 +37,7 @@ const ENDING: [i32; 4] = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTE
 #[derive(Debug)]
 pub struct Options {
     /// What the job does.
-    pub task: Task,
+    pub work: Work,
     /// The program and its arguments.
     pub command: Vec<OsString>,
     /// The host.

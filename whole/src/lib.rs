@@ -30,7 +30,7 @@ mod histories;
 pub mod host;
 mod shared;
 
-pub use shared::job::Task;
+pub use shared::job::Work;
 pub use shared::requests::{Container, Description, containers};
 pub use shared::setup::{Confined, DEPUTY};
 

@@ -79,7 +79,7 @@ impl Inheritance {
         });
         let (inherited, files) = described.unzip();
         let mut spec = Spec {
-            task: options.task,
+            work: options.work,
             host: String::new(),
             is_confined: options.confined.is_some(),
             command: options.command.clone(),

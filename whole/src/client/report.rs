@@ -11,7 +11,7 @@ use node::host_timeout;
 use node::progress::{self, Pace};
 
 use super::Options;
-use crate::shared::job::Task;
+use crate::shared::job::Work;
 use crate::shared::requests::{Outcome, Started};
 use crate::shared::untold::{self, say};
 use crate::shared::wire::Progress;
@@ -49,7 +49,7 @@ pub(super) fn start(options: &Options, started: &Started) {
     say(&Vec::from_iter(
         earlier.map(|line| format!("of an earlier job: {line}")),
     ));
-    if !started.saved.is_empty() && options.task == Task::Command && !options.is_quiet {
+    if !started.saved.is_empty() && options.work == Work::Command && !options.is_quiet {
         say(&Vec::from_iter(
             started.saved.iter().map(ToString::to_string),
         ));

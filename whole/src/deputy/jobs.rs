@@ -15,7 +15,7 @@ use super::history::History;
 use super::running::{Running, Usage};
 use super::{Deputy, Job};
 use crate::deputy::mirror::Mirror;
-use crate::shared::job::{Spec, Task};
+use crate::shared::job::{Spec, Work};
 use crate::shared::requests::{Description, Reply, Request, Started};
 use crate::shared::stream::{End, Side, Stream};
 use crate::shared::view::{self, View};
@@ -175,7 +175,7 @@ fn start(
     let likely = Vec::from_iter(likely.filter(|directory| directory.is_absolute()));
     super::network::announce_addresses(deputy);
     let channels = Vec::from_iter(spec.streams());
-    let is_about_saved = spec.task != Task::Command;
+    let is_about_saved = spec.work != Work::Command;
     let shared_memory = (files.len() > channels.len())
         .then(|| files.pop())
         .flatten()

@@ -20,7 +20,7 @@ use super::container::leader::Report;
 use super::container::{Container, fetch};
 use super::files::shared_memory::{Layers, Pass};
 use super::files::{Costs, Files};
-use crate::shared::job::{Channel, Exit, FILES_MAX, Spec, Task};
+use crate::shared::job::{Channel, Exit, FILES_MAX, Spec, Work};
 use crate::shared::saved::Purpose;
 use crate::shared::sockets::News;
 use crate::shared::stream::{self, End, Side, Stream};
@@ -353,10 +353,10 @@ fn follow(
     spec: Spec,
     streams: Vec<OwnedFd>,
 ) -> (Result<Exit, String>, Vec<NodeId>) {
-    let (keeper, saver, task) = (&services.keeper, &services.saver, spec.task);
+    let (keeper, saver, work) = (&services.keeper, &services.saver, spec.work);
     let mut saved = saver.shelf.take(Purpose::Cleanup);
     let mut are_more_to_come = false;
-    if task != Task::Command {
+    if work != Work::Command {
         are_more_to_come = services.siblings.check(leader);
         saver.save();
         saved.extend(saver.shelf.take(Purpose::Cleanup));
@@ -390,9 +390,9 @@ fn follow(
         }
     };
     keeper.date_back(&incomplete);
-    if task != Task::Command || !saved.is_empty() {
+    if work != Work::Command || !saved.is_empty() {
         services.files.await_home(|replica| replica.barrier());
-        let is_done = |exit: &Exit| task == Task::Command || fetch::is_done(exit.status);
+        let is_done = |exit: &Exit| work == Work::Command || fetch::is_done(exit.status);
         saver.retire(saved, exit.as_ref().is_ok_and(is_done));
     }
     (exit, incomplete)

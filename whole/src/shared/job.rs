@@ -23,7 +23,7 @@ pub(crate) const NOT_WRITTEN: i32 = 74;
 
 /// What a job does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Task {
+pub enum Work {
     /// It runs its command.
     Command,
     /// It makes the changes of earlier jobs that did not reach home.
@@ -35,7 +35,7 @@ pub enum Task {
 /// All that the command inherits.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Spec {
-    pub task: Task,
+    pub work: Work,
     /// What the user calls the host.
     pub host: String,
     pub is_confined: bool,

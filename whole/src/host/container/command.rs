@@ -10,7 +10,7 @@ use sys::limits::{self, Limit};
 use sys::{process, signal_sets};
 
 use super::fetch::{self, Saved};
-use crate::shared::job::{FAILED, Spec, Task};
+use crate::shared::job::{FAILED, Spec, Work};
 
 /// As of env(1).
 const CANNOT_EXECUTE: i32 = 126;
@@ -24,7 +24,7 @@ const WORKER_VARIABLES: [(&str, &str); 3] = [
 
 /// Executes the command with these open `files`. Returns an exit code if that fails, or if the job is about `saved` changes.
 pub(crate) fn execute(mut spec: Spec, files: Vec<OwnedFd>, saved: &Saved) -> i32 {
-    if spec.task != Task::Command {
+    if spec.work != Work::Command {
         // Higher numbers may be those of the saved changes.
         let is_standard = |number: &i32| *number <= libc::STDERR_FILENO;
         (spec.files.iter_mut()).for_each(|file| file.numbers.retain(is_standard));
@@ -66,8 +66,8 @@ pub(crate) fn execute(mut spec: Spec, files: Vec<OwnedFd>, saved: &Saved) -> i32
     let _ = sys::priority::lower(spec.nice.clamp(0, 19) as u8);
     signal_sets::ignore(spec.ignored);
     signal_sets::block(spec.blocked);
-    if spec.task != Task::Command {
-        return fetch::run(saved, &spec.host, spec.task == Task::Fetch);
+    if spec.work != Work::Command {
+        return fetch::run(saved, &spec.host, spec.work == Work::Fetch);
     }
     let command = Vec::from_iter(
         spec.command

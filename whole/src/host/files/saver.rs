@@ -13,7 +13,7 @@ use sys::thread::lock;
 
 use super::Files;
 use super::spool::{Spool, is_full};
-use crate::shared::job::{Spec, Task};
+use crate::shared::job::{Spec, Work};
 use crate::shared::saved::{self, Draft, Piece, Purpose, Saved, Shelf};
 use crate::shared::untold::NAMED_MAX;
 use crate::shared::wire::ToHome;
@@ -109,7 +109,7 @@ impl Saver {
             .chars()
             .take(COMMAND_CHARACTERS_MAX)
             .collect();
-        self.add_commands((spec.task == Task::Command).then_some(command));
+        self.add_commands((spec.work == Work::Command).then_some(command));
     }
 
     /// Records the commands whose `saved` changes a job fetches.
