@@ -14,5 +14,6 @@ pub(crate) mod obstacles;
 pub(crate) mod profile;
 pub(crate) mod report;
 pub(crate) mod stats;
+mod tasks;
 pub(crate) mod timeline;
 pub(crate) mod waits;

@@ -187,6 +187,11 @@ impl Features {
             Request::NodeBack { node } => self.placement.regain_node(node),
             Request::Tokens => self.placement.distribute_tokens(),
             Request::Prepared { node, executable } => self.placement.prepared(node, executable),
+            Request::KeeperEnded { node } => self.placement.lose_container(node),
+            Request::TaskEnded { pid, end, done } => {
+                self.placement.end_task(pid, &end);
+                drop(done);
+            }
             Request::MovesPrepared {
                 batch,
                 pids,

@@ -109,6 +109,14 @@ pub(crate) enum Request {
     Tokens,
     /// A node has been prepared for an executable, unless its host has failed to start.
     Prepared { node: u32, executable: Executable },
+    /// The keeper of the container on `node` has ended.
+    KeeperEnded { node: u32 },
+    /// Process `pid` tells the end of its task, and goes on when `done` is dropped.
+    TaskEnded {
+        pid: i32,
+        end: node::api::task::End,
+        done: Sender<()>,
+    },
     /// The node daemon has given this `answer` for some moves of a batch. If they are granted, their hosts have what goes ahead.
     MovesPrepared {
         batch: u64,

@@ -58,6 +58,8 @@ pub(crate) struct Parallelism {
     /// The user's number.
     number: Option<u32>,
     spares_home: bool,
+    /// Whether programs on hosts are tasks, which count the cores there.
+    has_tasks: bool,
     /// Those of home and of each host, by its number.
     cores: BTreeMap<u32, u32>,
     /// Those of the hosts that are about to join. Only builds count them, and get no tokens for them yet.
@@ -134,6 +136,7 @@ impl Parallelism {
         Some(Parallelism {
             number: jobs.number,
             spares_home: setup.spares_home,
+            has_tasks: setup.tasks.is_some(),
             cores: [(HOME_NODE, Cores::alone().home)].into(),
             expected: 0,
             has_far_host: false,
@@ -214,6 +217,15 @@ impl Parallelism {
     /// Whether a new program of process `pid` waits while home is full. A number of the user is meant to be reached.
     pub(crate) fn waits_for_room(&self, pid: i32) -> bool {
         self.number.is_none() && self.is_added(pid)
+    }
+
+    /// Returns the number that the user has given to the job, or to a tool above process `pid`.
+    pub(crate) fn limit(&self, pid: i32) -> Option<u32> {
+        let of_tool = self
+            .processes
+            .get(&pid)
+            .and_then(|process| process.scope.limit);
+        of_tool.or(self.number)
     }
 
     fn awaits_logins(&self) -> bool {

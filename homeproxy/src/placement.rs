@@ -10,6 +10,7 @@ mod program_usage;
 mod sampler;
 mod shuffle;
 mod starts;
+mod tasks;
 pub(crate) mod traffic;
 pub(crate) mod ushering;
 
@@ -76,6 +77,7 @@ fn node_of(core: &Core, pid: i32) -> NodeId {
 fn new_slots(setup: &Setup, places: bool) -> Slots {
     let options = Options {
         places,
+        has_tasks: setup.tasks.is_some(),
         spares_home: setup.spares_home,
         is_locked: setup.kept == Kept::Locked,
         keeps_home: setup.kept == Kept::Home,
@@ -108,6 +110,8 @@ pub(crate) struct Placement {
     told: Instant,
     /// `None`: the job does not have `--jobs`.
     parallelism: Option<Parallelism>,
+    /// `None`: it does not have `--tasks`.
+    tasks: Option<tasks::Tasks>,
     /// `None`: `--processor` hides nothing from the job.
     numpy: Option<QuietNumpy>,
     /// CPU time and memory that its programs have used.
@@ -143,6 +147,7 @@ impl Placement {
                 &job.inbox,
                 &job.hosts.demand,
             ),
+            tasks: tasks::Tasks::of(job),
             numpy: (job.setup.processor.is_some() || job.setup.restart.is_some())
                 .then(|| QuietNumpy::new(job.cache.as_deref())),
             needs: Needs::default(),
@@ -163,6 +168,9 @@ impl Placement {
         // The room before the cores: otherwise a full host would bring tokens for a moment.
         self.sampler.offered(&offered);
         self.version = offered.version;
+        self.tasks
+            .iter_mut()
+            .for_each(|tasks| tasks.offered(&offered.offers));
         self.fit_tokens();
         let is_far = self.idle_time().and_then(IdleTime::distance).is_some();
         if let Some(all) = &mut self.parallelism {
@@ -213,7 +221,14 @@ impl Placement {
 
     /// A node has been prepared for an executable, unless its host has failed to start.
     pub(crate) fn prepared(&mut self, node: u32, executable: Executable) {
-        self.sampler.prepared(node, executable);
+        let is_ready = match &self.tasks {
+            Some(tasks) => tasks.has_container(node),
+            None => self.hosts.ready(node).is_ok(),
+        };
+        self.sampler.report(|slots, now| match is_ready {
+            true => slots.prepared(node_id(node), executable),
+            false => slots.failed(node_id(node), now),
+        });
     }
 
     /// Makes the node of `host` that of the job.
@@ -302,14 +317,24 @@ impl Placement {
             }
             for step in &steps {
                 match step {
+                    Step::Start(pid, decision) if self.is_task(decision) => {
+                        if let Some(program) = self.waiting.remove(pid) {
+                            self.start_task(core, program, decision);
+                        }
+                    }
                     Step::Start(pid, decision) => {
                         if let Some(at) = self.place_of(*pid, decision) {
                             self.start_waiting(core, *pid, at);
                         }
                     }
-                    Step::Prepare(node, executable) => {
-                        self.sampler.prepare(number(*node), *executable)
-                    }
+                    Step::Prepare(node, executable) => match &mut self.tasks {
+                        Some(tasks) => tasks.prepare(
+                            number(*node),
+                            *executable,
+                            self.sampler.code(*executable),
+                        ),
+                        None => self.sampler.prepare(number(*node), *executable),
+                    },
                     Step::Examine(pid) => self.examine(core, *pid),
                     Step::Move(moves) => {
                         self.moves
@@ -342,9 +367,10 @@ impl Placement {
 
     /// Tells the slots where process `pid` is, what keeps it there, and what it has used.
     fn sample(&mut self, core: &Core, pid: i32) {
-        if !core.has(pid) || self.sampler.slots().is_moving(pid) {
+        if !core.has(pid) || self.sampler.slots().is_moving(pid) || self.stands_for_task(pid) {
             return;
         }
+        self.look_for_ties(pid);
         self.restrain(core, pid);
         if core.is_busy(pid) {
             return;
@@ -400,6 +426,7 @@ impl Placement {
             }
         };
         self.correct_place(core, pid);
+        self.look_for_ties(pid);
         self.sampler.ends(pid, usage, files, deputy.is_none());
         Some(())
     }
@@ -422,6 +449,8 @@ impl Placement {
 impl Feature for Placement {
     fn hear(&mut self, core: &mut Core, event: &Event) {
         match *event {
+            // That child only hears signals for the mosexec of a task.
+            Event::Born { parent, .. } if self.stands_for_task(parent) => {}
             Event::Born { pid, parent } => {
                 self.sampler.forked(pid, parent);
                 self.parallelism
@@ -471,6 +500,7 @@ impl Feature for Placement {
         if let Gone::Process { pid, was_killed } = gone {
             self.waiting.remove(&pid);
             self.helpers.remove(&pid);
+            self.tasks.iter_mut().for_each(|tasks| tasks.forget(pid));
             self.end_move(pid, None);
             self.needs.forget(pid);
             self.sampler.ended(pid);

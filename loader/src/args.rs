@@ -52,10 +52,37 @@ const NOT_FOR_WHOLE: [&str; 22] = [
     "later_min",
 ];
 
+/// The same for tasks, whose job stays at home and chooses their hosts.
+const NOT_FOR_TASKS: [&str; 22] = [
+    "whole",
+    "best",
+    "on",
+    "home",
+    "slurm",
+    "lock",
+    "confine",
+    "processor",
+    "no_write_behind",
+    "survive",
+    "checkpoint",
+    "restart",
+    "together",
+    "apart",
+    "pre_copy",
+    "no_post_copy",
+    "no_read_ahead",
+    "path_cache",
+    "memory_per_node",
+    "shuffle",
+    "move_at",
+    "later_min",
+];
+
 const EXAMPLES: &str = "\
 Examples:
   mosexec --whole --ssh bigbox make   run it all on a machine that has sshd
-  mosexec -j make                     use the cores of all nodes
+  mosexec --tasks make                run its compilers on all machines
+  mosexec -j python3 pool.py          spread its processes, and move them
   mosexec --embedded 2 --on 2 ls      try it on this machine, without a cluster";
 
 const STATUS_AND_ENVIRONMENT: &str = "\
@@ -66,7 +93,7 @@ Exit status:
 
 Environment:
   HOMENODE_SSH names a command to use instead of ssh, with its options.
-  HOMENODE_SSH_HOSTS lists hosts for -j, --whole, --best and --on where there is no cluster.
+  HOMENODE_SSH_HOSTS lists hosts for --whole, --tasks, -j, --best and --on where there is no cluster.
   HOMENODE_QUIET=1 is like --quiet.
   HOMENODE_LOG=call=debug logs every forwarded system call to standard error.";
 
@@ -75,7 +102,7 @@ Environment:
 #[command(name = "mosexec", version, long_about = None)]
 #[command(after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{STATUS_AND_ENVIRONMENT}"))]
 #[command(group = clap::ArgGroup::new("checkpoint_when").multiple(true))]
-#[command(group = clap::ArgGroup::new("lingering").args(["jobs", "whole"]).multiple(true))]
+#[command(group = clap::ArgGroup::new("lingering").args(["jobs", "whole", "tasks"]).multiple(true))]
 pub(crate) struct Args {
     /// Spread builds and pools over all cores, or N
     #[arg(short, long, value_name = "N", require_equals = true, conflicts_with_all = ["home", "restart"])]
@@ -84,7 +111,10 @@ pub(crate) struct Args {
     /// Run the whole job on one host, with your files
     #[arg(long, conflicts_with_all = NOT_FOR_WHOLE, help_heading = WHERE)]
     pub(crate) whole: bool,
-    /// How long the ssh login of -j, or the container of --whole, waits for the next job, such as 0, 90s or 2h [default: 10m]
+    /// Run the compilers and tests of a command on all machines
+    #[arg(long, conflicts_with_all = NOT_FOR_TASKS, help_heading = WHERE)]
+    pub(crate) tasks: bool,
+    /// How long an ssh login of -j, or a container of --whole or --tasks, waits for the next job, such as 0, 90s or 2h [default: 10m]
     #[arg(long, value_name = "TIME", requires = "lingering", value_parser = node::linger::parse)]
     #[arg(help_heading = WHERE, hide_short_help = true)]
     pub(crate) linger: Option<std::time::Duration>,
@@ -267,7 +297,7 @@ impl Args {
 
     /// Restriction of the cluster by the user.
     pub(crate) fn kept(&self) -> Kept {
-        match (self.lock, self.home) {
+        match (self.lock || self.tasks, self.home) {
             (true, _) => Kept::Locked,
             (false, true) => Kept::Home,
             (false, false) => Kept::Free,
@@ -332,6 +362,11 @@ impl Args {
             && !self.spare_home
             && self.allowed.is_none()
             && self.processor.is_none()
+    }
+
+    /// Returns for how long a container waits for the next job.
+    pub(crate) fn linger(&self) -> anyhow::Result<std::time::Duration> {
+        self.linger.map_or_else(node::linger::of_user, Ok)
     }
 
     /// Whether the user is told of long waits and idle hosts.

@@ -40,7 +40,9 @@ pub fn command() -> clap::Command {
 
 /// Runs the program, which has this `version`.
 pub fn main(version: &'static str) -> ! {
-    whole_job::serve_if_deputy().inspect(|code| exit(*code));
+    whole_job::serve_if_deputy()
+        .or_else(whole_job::serve_if_of_proxy)
+        .inspect(|code| exit(*code));
     let mut args = command()
         .version(version)
         .try_get_matches_from(jobs::respell(std::env::args_os().collect()))
@@ -50,6 +52,9 @@ pub fn main(version: &'static str) -> ! {
             let _ = error.print();
             exit(if error.use_stderr() { FAILED } else { 0 })
         });
+    if args.tasks {
+        args.jobs.get_or_insert(None);
+    }
     if args.whole && (args.command.is_empty() || !whole::is_within()) {
         exit(
             whole_job::run(&args)

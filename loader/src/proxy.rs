@@ -12,7 +12,7 @@ use nix::sys::signal::{SigSet, Signal};
 use node::api::daemon::{Client, JOB_DAEMON};
 use node::api::job::{HOME_NODE, Sharers};
 use node::api::job_daemon::Held;
-use node::api::job_setup::{Channel, Checkpoints, Cluster, DESCRIPTOR, Setup, UNABLE};
+use node::api::job_setup::{Channel, Checkpoints, Cluster, DESCRIPTOR, Setup, Tasks, UNABLE};
 use node::resources::baseline::Features;
 use sys::limits::{self, Raised};
 use sys::{orphan, process};
@@ -93,6 +93,11 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         spares_home,
         first_reason: None,
         jobs: args.jobs.map(jobs::begin),
+        tasks: args
+            .tasks
+            .then(|| args.linger())
+            .transpose()?
+            .map(|linger| Tasks { linger }),
         kept: args.kept(),
         allowed: args.allowed(),
         shuffle_ms: args.shuffle,

@@ -2,6 +2,7 @@
 
 use anyhow::ensure;
 use node::api::job_setup::Right;
+use node::api::task::{self, Role};
 
 use crate::args::Args;
 use crate::{confinement, proxy};
@@ -17,9 +18,10 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<i32> {
         timeout_s: args.host_timeout,
         confined: args.confine.then(|| confined(args)).transpose()?,
         command: args.command.clone(),
+        environment: std::env::vars_os().collect(),
         wanted: args.host_of_whole()?,
         programs: proxy::programs()?,
-        linger: args.linger.map_or_else(node::linger::of_user, Ok)?,
+        linger: args.linger()?,
         jobs: args.jobs,
         verbose: args.verbose,
         is_quiet: args.is_quiet(),
@@ -46,5 +48,21 @@ pub(crate) fn serve_if_deputy() -> Option<i32> {
         whole::serve()
             .inspect_err(|error| eprintln!("{error:#}"))
             .map_or(1, |()| 0),
+    )
+}
+
+/// Stands for a task, or keeps a container for tasks, if a home proxy has started this program for that.
+pub(crate) fn serve_if_of_proxy() -> Option<i32> {
+    let role = std::env::var(task::ROLE).ok()?;
+    let served = serde_json::from_str(&role)
+        .map_err(Into::into)
+        .and_then(|role| match role {
+            Role::Keeper(keeper) => whole::keep(keeper, proxy::programs()?),
+            Role::Task(task) => whole::stand_for(&task),
+        });
+    Some(
+        served
+            .inspect_err(|error| eprintln!("mosexec: {error:#}"))
+            .unwrap_or(crate::FAILED),
     )
 }

@@ -139,6 +139,10 @@ pub fn run(
     let questions = Arc::new(Questions::new(&home));
     let processes = Arc::new(Processes::new(entered.proc.into(), &files));
     keeper.processes.get_or_init(|| Arc::clone(&processes));
+    files
+        .actors
+        .processes
+        .get_or_init(|| Arc::clone(&processes));
     let services = Arc::new(Services {
         opens: Opens::new(&files, &processes),
         siblings: Siblings::join(&files, &keeper, &saver)?,

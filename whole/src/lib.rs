@@ -34,6 +34,7 @@ pub use shared::job::Work;
 pub use shared::requests::{Container, Description, containers};
 pub use shared::setup::{Confined, DEPUTY};
 
+pub use client::tasks::{keep, stand_for};
 pub use client::{Options, Wanted, is_within, run};
 pub use deputy::serve;
 pub use shared::wire;

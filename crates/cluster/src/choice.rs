@@ -11,13 +11,15 @@ use crate::learned::Usage;
 use crate::load::NodeId;
 use crate::nodes::{Counts, Nodes};
 use crate::program::Executable;
-use crate::tuning::{LIFETIME, RISK};
+use crate::tuning::{LIFETIME, LONG_SECONDS, RISK};
 
 /// What the user's options say about the processes of a job.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Options {
     /// Each new program gets a slot (`-j`, `--best`).
     pub places: bool,
+    /// Programs start on hosts only as tasks: with all their children, and for good (`--tasks`).
+    pub has_tasks: bool,
     /// Home has no slots (`--spare-home`).
     pub spares_home: bool,
     /// Running processes stay where they are (`--lock`).
@@ -115,6 +117,8 @@ pub(crate) struct Request<'a> {
     pub(crate) here: NodeId,
     /// Nodes that cannot have it.
     pub(crate) barred: &'a [NodeId],
+    /// The host that probably has its inputs.
+    pub(crate) inputs: Option<NodeId>,
     /// The slots that the job's other processes hold.
     pub(crate) taken: &'a Counts,
     /// The other workers of its pool, also those that sleep.
@@ -175,6 +179,8 @@ pub(crate) fn by_rule(request: &Request<'_>, nodes: &Nodes) -> Option<(NodeId, W
         _ if applies(|it| it.has_just_come) => Why::JustCame,
         _ if applies(|it| it.backs_off) && !mostly_waits => Why::BacksOff,
         _ if applies(|it| it.has_slot && it.is_job_placing) && !mostly_waits => Why::HasSlot,
+        // A long task cannot move to a faster core later.
+        _ if options.has_tasks && request.usage.cpu >= LONG_SECONDS => return None,
         _ if is_home && cost::is_home_idle(request, nodes) => Why::HomeIdle,
         _ => return None,
     };

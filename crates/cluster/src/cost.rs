@@ -134,6 +134,10 @@ pub(crate) fn estimate(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> Opti
     let arrives = !is_here || !request.is_running();
     let factors = [
         (request.executable.is_some_and(is_cold), COLD),
+        (
+            !is_home && request.inputs.is_some_and(|host| host != id),
+            COLD,
+        ),
         (is_shared || request.pool.on(id) >= cores, SHARED),
         (arrives && !has_memory(id, request, nodes), THRASHING),
     ];

@@ -1,5 +1,9 @@
 //! Programs as the scheduler tells them apart: by executable, and by the shape of the arguments.
 
+use std::collections::BTreeSet;
+
+/// Words of one argument of a task that count.
+const WORDS_MAX: usize = 1024;
 /// Arguments that count, and bytes of each.
 const ARGUMENTS_MAX: usize = 32;
 const ARGUMENT_BYTES_MAX: usize = 64;
@@ -66,6 +70,43 @@ impl Program {
     }
 }
 
+impl Program {
+    /// The program of a task, which stands for all that it starts. So a command for a shell counts by its words.
+    /// Programs of one `family` are judged by each other until each has run.
+    pub fn of_task<A: AsRef<[u8]>>(family: &[u8], file: &[u8], arguments: &[A]) -> Program {
+        let mut traits = BTreeSet::new();
+        for argument in arguments.iter().map(AsRef::as_ref) {
+            let is_script = argument.iter().any(u8::is_ascii_whitespace);
+            let words = argument.split(u8::is_ascii_whitespace);
+            traits.extend(words.take(WORDS_MAX).map(|word| trait_of(word, is_script)));
+        }
+        let (mut name, mut shape) = (Hash::new(), Hash::new());
+        let family = b"task ".iter().chain(family);
+        family.for_each(|byte| name.add(*byte));
+        let parts = [file].into_iter().chain(traits);
+        let bytes = parts.flat_map(|part| part.iter().chain(&[0]));
+        (bytes.filter(|byte| !byte.is_ascii_digit())).for_each(|byte| shape.add(*byte));
+        Program {
+            executable: name.0,
+            shape: shape.0,
+        }
+    }
+}
+
+/// Returns what a word says of the work: the name of an option, the ending of a file, or a command of a script.
+fn trait_of(word: &[u8], is_in_script: bool) -> &[u8] {
+    let is_of_name = |byte: &&u8| byte.is_ascii_alphabetic() || **byte == b'-';
+    let name = &word[..word.iter().take_while(is_of_name).count()];
+    let file = word.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+    match word {
+        // `-Iinclude` and `-DNAME` have their values attached.
+        [b'-', b'A'..=b'Z', ..] => &word[..2],
+        [b'-', ..] => name,
+        _ if is_in_script && name == word => word,
+        _ => (file.iter().rposition(|byte| *byte == b'.')).map_or(&[], |dot| &file[dot..]),
+    }
+}
+
 /// FNV-1a: the same on all machines and in all releases, which the standard library's is not.
 struct Hash(u64);
 
@@ -82,6 +123,16 @@ impl Hash {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_commands_of_a_shell_are_told_apart_by_their_words() {
+        let sh = |script: &str| Program::of_task(b"/bin/sh", b"", &["-c", script]);
+        assert_eq!(
+            sh("set -e; cc -Wp,-MD,fs/.a.d -Ifs -c fs/a.c"),
+            sh("set -e; cc -Wp,-MD,mm/.b.d -Imm -Iinclude -c mm/b.c")
+        );
+        assert_ne!(sh("cd src && cc"), sh("cd src && make"));
+    }
 
     #[test]
     fn arguments_of_one_shape_are_one_program() {

@@ -11,6 +11,7 @@ mod process;
 mod room;
 mod rounds;
 mod starts;
+mod tasks;
 #[cfg(test)]
 mod tests;
 mod tied_pools;
@@ -148,7 +149,7 @@ impl Slots {
 
     /// Takes in what earlier jobs have learned.
     pub fn remember(&mut self, entries: &[Entry]) {
-        self.kinds.remember(entries);
+        self.kinds.remember(entries, self.nodes.options.has_tasks);
     }
 
     /// Returns what the job has learned since the last call.
@@ -321,6 +322,9 @@ impl Slots {
     fn remove(&mut self, pid: Pid, has_ended: bool) -> Option<Process> {
         self.end_probe(pid);
         self.waiting.retain(|other| *other != pid);
+        if has_ended {
+            self.check_tree(pid);
+        }
         let process = self.processes.remove(&pid)?;
         self.nodes.reserve(process.node, -process.reserved);
         self.has_freed_slot |= has_ended && (process.is_admitted || process.holds_slot());
@@ -340,10 +344,11 @@ impl Slots {
             let is_command = process.parent.is_none() && self.nodes.options.places;
             let is_lesson = is_command || run.is_measured || run.usage.may_compute();
             match process.has_executed {
+                _ if self.nodes.options.has_tasks => self.add_tree(&process, run, has_ended),
                 true => self
                     .kinds
                     .add_run(process.program, run, has_ended && is_lesson),
-                false => self.kinds.add_fork(process.program, run, is_lesson),
+                false => self.kinds.add_special(process.program, run, is_lesson),
             }
         }
         Some(process)
@@ -476,16 +481,22 @@ impl Slots {
         Counts::of(meant.map(|process| (process.node, process.threads())))
     }
 
-    fn expect(&self, program: Program) -> Expected {
+    fn expect(&self, process: &Process) -> Expected {
+        let Process { program, task, .. } = *process;
         let is_witness = |other: &&Process| {
             other.program.executable() == program.executable() && other.computes()
         };
         // A guess is not worth a copy of the executable: it may be an interpreter, with another script.
-        let may_guess =
-            (self.nodes.hosts()).any(|id| self.nodes.has_begun(id, program.executable()));
-        self.kinds.expect(program, may_guess, |pid| {
-            Some(self.processes.get(&pid).filter(is_witness)?.usage)
-        })
+        // But a task that has started at home can never leave.
+        let may_guess = self.nodes.options.has_tasks
+            || (self.nodes.hosts()).any(|id| self.nodes.has_begun(id, program.executable()));
+        let usage_of = |pid| Some(self.processes.get(&pid).filter(is_witness)?.usage);
+        match self.kinds.expect(program, may_guess, usage_of) {
+            Expected::Computes(usage) if task.is_bound || self.kinds.is_kept(program) => {
+                Expected::MakesCalls(usage)
+            }
+            expected => expected,
+        }
     }
 
     /// Whether the forks that run `program` are known to compute, and may leave for that.

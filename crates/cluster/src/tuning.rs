@@ -35,7 +35,7 @@ pub(crate) const WORKS_SECONDS: f64 = 0.01;
 pub const LEAVE_ABOVE: f64 = 0.05;
 /// Factor on the time where a process is. Loads and speeds are measured only roughly.
 pub(crate) const STAYS: f64 = 0.8;
-/// Factor for a host that lacks a program's files: copies cost home.
+/// Factor for a host that lacks a program's files, or a task's inputs: copies cost home.
 pub(crate) const COLD: f64 = 1.1;
 /// Factor for a node on which a process takes its core from others. They lose what it gains, and a pool waits for its slowest worker.
 pub(crate) const SHARED: f64 = 1.5;

@@ -11,6 +11,7 @@ use std::io;
 
 use reasons::Reason;
 use sys::confinement;
+use sys::invocation::Invocation;
 use sys::ptrace::{self, Registers, SignalFields, Stop};
 use sys::seccomp::{Listener, NOWHERE};
 use sys::vm;
@@ -104,7 +105,25 @@ pub fn ask_main_thread<T>(
     ask_thread(pid, pid, Loan::of(pid, &lines)?, doing, ask)
 }
 
-/// The same for its thread `tid`.
+/// Has process `pid`, which is stopped at its execve, execute `file` instead. It stops there again, and then has no
+/// more of its program. After an error it is as it was.
+///
+/// # Errors
+/// The process has ended, or the kernel refuses the call.
+pub fn execute(pid: i32, file: &[u8], call: &Invocation) -> Result<(), ImageError> {
+    let step = || ImageError::step("execute mosexec", pid);
+    let lines = crate::capture::maps::read(pid).map_err(step())?;
+    let arguments = sys::invocation::lay_out(pid, file, call).map_err(step())?;
+    let mut injector = Injector::begin(pid, Loan::of(pid, &lines)?).map_err(step())?;
+    let result = injector.call(libc::SYS_execve, &arguments);
+    injector.end_keeping_signals(pid)?;
+    match result.map_err(step())? {
+        0 => Ok(()),
+        errno => Err(step()(io::Error::from_raw_os_error(-errno as i32))),
+    }
+}
+
+/// The same as [`ask_main_thread`] for thread `tid`.
 pub(crate) fn ask_thread<T>(
     pid: i32,
     tid: i32,
@@ -258,9 +277,12 @@ impl Injector {
                 listener.proceed(listener.receive()?.id)?;
             }
             recorder::event!("inject {} call {nr}", self.tid);
-            let is_before_call = self.await_stop()?;
+            let stop = self.await_stop()?;
             let after = ptrace::registers(self.tid)?;
-            if !is_before_call && after.rip == behind {
+            if stop == Stop::Exec {
+                self.saved = after;
+                return Ok(0);
+            } else if stop != Stop::Seccomp && after.rip == behind {
                 return Ok(after.rax as i64);
             }
             if after.rip == self.loan.instruction {
@@ -275,15 +297,15 @@ impl Injector {
         self.loan.from_nowhere = yes;
     }
 
-    /// Waits until the thread stops. Returns whether a filter has stopped it before a call.
-    fn await_stop(&mut self) -> io::Result<bool> {
+    /// Waits until the thread stops.
+    fn await_stop(&mut self) -> io::Result<Stop> {
         let stop = ptrace::await_stop(self.tid)?;
         if let Stop::Signal(signal) = stop
             && (signal != libc::SIGTRAP || is_sent(self.tid)?)
         {
             self.taken.push(signal);
         }
-        Ok(stop == Stop::Seccomp)
+        Ok(stop)
     }
 
     /// Makes a call that writes `N` words to the scratch memory; argument `at` is replaced by its

@@ -13,3 +13,4 @@ pub mod scheduling;
 pub mod server;
 pub mod slurm;
 pub mod ssh_login;
+pub mod task;

@@ -215,4 +215,8 @@ reasons! {
     MapFiles => Lasting, OTHER, "a directory /proc/PID/map_files is in use";
 
     Personality => Lasting, "personality", "its personality (setarch) changes how memory is mapped";
+
+    // Tasks.
+    IsTask(node: String) => Lasting, "task", "it stands for its task on node {node}";
+    NoTask(why: String) => Lasting, OTHER, "{why}";
 }

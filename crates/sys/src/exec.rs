@@ -58,6 +58,15 @@ pub fn replace(command: &[CString]) -> io::Error {
     error
 }
 
+/// Replaces the program by exactly this `file`. Returns only on failure.
+pub fn replace_by(file: &OsStr, arguments: &[CString]) -> io::Error {
+    let Ok(file) = CString::new(file.as_bytes()) else {
+        return io::ErrorKind::InvalidInput.into();
+    };
+    let Err(errno) = unistd::execv(&file, arguments);
+    errno.into()
+}
+
 fn execvp(command: &[CString]) -> io::Error {
     let Some(name) = command.first() else {
         return io::ErrorKind::InvalidInput.into();

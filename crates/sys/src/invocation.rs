@@ -147,3 +147,40 @@ pub fn edit(pid: i32, change: impl FnOnce(&mut Invocation)) -> io::Result<()> {
     ptrace::poke(pid, registers.rsp, &stack)?;
     ptrace::set_registers(pid, &registers)
 }
+
+/// Writes the arguments of an execve(2) of `file` below the stack of process `pid`, and returns them.
+///
+/// # Errors
+/// The process was killed, or its stack has no room.
+pub fn lay_out(pid: i32, file: &[u8], call: &Invocation) -> io::Result<[u64; 3]> {
+    let strings = || call.arguments.iter().chain(&call.environment);
+    let pointers = 8 * (strings().count() + 2);
+    let bytes = pointers + file.len() + 1 + strings().map(|text| text.len() + 1).sum::<usize>();
+    let start = (ptrace::registers(pid)?.rsp - bytes as u64) & !15;
+    let (mut vectors, mut texts) = (Vec::new(), [file, &[0]].concat());
+    for list in [&call.arguments, &call.environment] {
+        for text in list {
+            vectors.extend((start + (pointers + texts.len()) as u64).to_ne_bytes());
+            texts.extend(text.iter().chain(&[0]));
+        }
+        vectors.extend([0; 8]);
+    }
+    ptrace::poke(pid, start, &[vectors, texts].concat())?;
+    let environment = start + 8 * (call.arguments.len() as u64 + 1);
+    Ok([start + pointers as u64, start, environment])
+}
+
+/// Returns the path that process `pid` has given to its last execve(2).
+///
+/// # Errors
+/// The process was killed, or its memory cannot be read.
+pub fn executed_path(pid: i32) -> io::Result<Vec<u8>> {
+    let vector = crate::proc_text::bytes(format!("/proc/{pid}/auxv"))?;
+    let mut entries = vector.as_chunks::<8>().0.as_chunks::<2>().0.iter();
+    let entry = entries.find(|[key, _]| u64::from_ne_bytes(*key) == libc::AT_EXECFN);
+    let address = u64::from_ne_bytes(entry.ok_or(io::ErrorKind::NotFound)?[1]);
+    let mut path = vec![0; libc::PATH_MAX as usize];
+    vm::read(pid, address, &mut path)?;
+    path.truncate(path.iter().position(|byte| *byte == 0).unwrap_or(0));
+    Ok(path)
+}

@@ -578,6 +578,15 @@ fn empty_root(program: &[u8]) -> Step<()> {
         .map_err(|error| ("write the stub program", error))
 }
 
+/// Returns the words of the `struct rusage` of the children that this process has waited for.
+pub fn usage_of_children() -> [u64; 18] {
+    let mut words = [0u64; 18];
+    const { assert!(size_of::<libc::rusage>() == size_of::<[u64; 18]>()) };
+    // SAFETY: `words` is a live local of that size. The call cannot fail.
+    unsafe { libc::getrusage(libc::RUSAGE_CHILDREN, words.as_mut_ptr().cast()) };
+    words
+}
+
 /// Duplicates `fd` at number `to`, inherited over exec.
 pub fn place(fd: BorrowedFd<'_>, to: RawFd) -> io::Result<()> {
     if fd.as_raw_fd() == to {

@@ -343,6 +343,14 @@ impl Accounts {
         all.map(|ns| ns / TICK_NS)
     }
 
+    /// Whether process `pid`, or a child that it has waited for, has used any time on another node.
+    pub(crate) fn has_time_elsewhere(&self, pid: i32) -> bool {
+        let mut of = lock(&self.of);
+        settle(&mut of, pid);
+        of.get(&pid)
+            .is_some_and(|account| account.as_child() != Spent::default())
+    }
+
     /// Time that process `pid` has used on nodes that it has left.
     pub(crate) fn elsewhere(&self, pid: i32) -> Spent {
         let of = lock(&self.of);

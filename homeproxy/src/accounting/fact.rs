@@ -59,6 +59,10 @@ pub(crate) enum Fact<'a> {
     Waited { wait: &'a Wait, ago_us: u64 },
     /// The CPU time of a body on `node` that has ended or left.
     Computed { node: u32, used: Spent },
+    /// The task that the process stands for has ended.
+    TaskEnded(&'a node::api::task::Used),
+    /// The program with this name cannot be a task.
+    NoTask { name: &'a str, why: &'a str },
     /// The CPU time so far. Once the process has ended, less may be known than before.
     Used(CpuUse),
     /// The guests of the host on `node` cannot share memory with those of other hosts. The process does not matter.

@@ -16,6 +16,7 @@ use crate::accounting::fact::{Entry, Fact};
 use crate::accounting::idle_time::IdleTime;
 use crate::accounting::report::{Figures, Options};
 use crate::accounting::stats::Totals;
+use crate::accounting::tasks::Tasks;
 use crate::accounting::timeline::Timeline;
 use crate::accounting::waits::Waits;
 
@@ -33,6 +34,7 @@ pub(crate) struct Profile {
     waited_us: u64,
     /// CPU time of bodies that have ended or left, by node.
     cpu_us: BTreeMap<u32, u64>,
+    tasks: Option<Tasks>,
 }
 
 impl Profile {
@@ -57,6 +59,7 @@ impl Profile {
             moves: 0,
             waited_us: setup.waited_us,
             cpu_us: BTreeMap::new(),
+            tasks: setup.tasks.map(|_| Tasks::default()),
         })
     }
 
@@ -71,6 +74,9 @@ impl Profile {
             }
             _ => {}
         }
+        self.tasks
+            .iter_mut()
+            .for_each(|tasks| tasks.apply(entry.event));
         if let Some(timeline) = &mut self.timeline {
             timeline.apply(entry);
         }
@@ -119,6 +125,7 @@ impl Profile {
             sent_bytes: traffic.sent_bytes(),
             received_bytes: traffic.received_bytes(),
             options,
+            tasks: self.tasks,
         };
         lines.extend(figures.report());
         lines

@@ -7,6 +7,7 @@ use cluster::explanation::Why;
 use crate::accounting::advice::{advice, for_whole};
 use crate::accounting::idle_time::{Cause, Waste};
 use crate::accounting::stats::Totals;
+use crate::accounting::tasks::Tasks;
 use crate::accounting::waits::{CallCost, Target};
 
 /// Most entries of a list in one line.
@@ -49,6 +50,8 @@ pub(crate) struct Figures {
     pub(crate) sent_bytes: u64,
     pub(crate) received_bytes: u64,
     pub(crate) options: Options,
+    /// `None`: the job does not have `--tasks`.
+    pub(crate) tasks: Option<Tasks>,
 }
 
 /// The options of mosexec that the advice depends on.
@@ -132,6 +135,8 @@ impl Figures {
             ("elapsed", self.answer()),
             ("busy cores", cores),
             ("CPU time", format!("{cpu}; home proxy {proxy}")),
+        ];
+        let of_guests = [
             (
                 "waited for home",
                 format!(
@@ -153,6 +158,7 @@ impl Figures {
         let wasted = wasted.filter(|it| it.us() > self.elapsed_us / WASTE_PART_MIN);
         lines
             .into_iter()
+            .chain(self.tasks.as_ref().map_or(of_guests.into(), Tasks::lines))
             .chain(wasted.map(|waste| ("idle cores", waste_in_words(waste))))
             .chain(advice(self).map(|text| ("would help most", text)))
             .chain(for_whole(self).map(|text| ("with --whole", text)))
@@ -281,6 +287,7 @@ mod tests {
             sent_bytes: 3 << 19,
             received_bytes: 900,
             options: Options::default(),
+            tasks: None,
         };
         let expected = [
             "elapsed          5.0 s; its CPU time would keep home busy for 8.0 s: a speed-up of about 1.6",

@@ -16,7 +16,7 @@ use sys::thread::SMALL_STACK_BYTES;
 use crate::api::dump::dump;
 use crate::api::migrate::migrate;
 use crate::checkpoint::Saver;
-use crate::inbox::Movers;
+use crate::inbox::{self, Movers};
 use crate::job::Job;
 use crate::process_list;
 
@@ -126,6 +126,14 @@ fn serve(job: &Arc<Job>, saver: &Saver, mut stream: UnixStream) -> anyhow::Resul
         Ok(Request::Examine { pid }) => {
             process_list::examine(job, pid);
             Ok(Reply::Examined)
+        }
+        Ok(Request::Task(end)) => {
+            let (done, noted) = mpsc::channel();
+            let pid = peer.pid();
+            job.inbox.request(inbox::Request::TaskEnded { pid, end, done });
+            // Nothing is ever sent.
+            let _ = noted.recv();
+            Ok(Reply::Noted)
         }
         Ok(Request::List) => process_list::of(job).map(Reply::Listed),
         Ok(Request::Describe { pid }) => process_list::describe_one(job, pid).map(Reply::Described),

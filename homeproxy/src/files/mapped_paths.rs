@@ -15,9 +15,17 @@ use crate::files::lease_breaks::LeaseBreaks;
 /// Most files of one process. Further ones are fetched with it.
 const FILES_MAX: usize = 1024;
 
-/// The files that a process at home has mapped and that a host would copy, by path. Each has its inode, and whether it holds code.
+/// The files that a process at home has mapped and that a host would copy, by path.
 #[derive(Clone, Default)]
-pub(crate) struct MappedPaths(BTreeMap<String, (MappedInode, bool)>);
+pub(crate) struct MappedPaths(BTreeMap<String, Mapping>);
+
+#[derive(Clone, Copy)]
+struct Mapping {
+    inode: MappedInode,
+    is_code: bool,
+    /// The end of its last part in the file.
+    end: u64,
+}
 
 impl MappedPaths {
     pub(crate) fn of(pid: i32) -> MappedPaths {
@@ -28,12 +36,24 @@ impl MappedPaths {
         for line in text.lines().filter_map(maps::parse_line) {
             let is_written = line.shared && writers::may_be_written(pid, line.start..line.end);
             if line.inode != 0 && !is_written && all.len() < FILES_MAX {
-                let inode = line.mapped();
-                all.entry(line.name).or_insert((inode, false)).1 |=
-                    line.prot & libc::PROT_EXEC != 0;
+                let first = Mapping {
+                    inode: line.mapped(),
+                    is_code: false,
+                    end: 0,
+                };
+                let mapping = all.entry(line.name).or_insert(first);
+                mapping.is_code |= line.prot & libc::PROT_EXEC != 0;
+                mapping.end = mapping.end.max(line.offset + line.end - line.start);
             }
         }
         MappedPaths(all)
+    }
+
+    /// Returns those that hold code.
+    pub(crate) fn code(&self) -> node::api::task::Code {
+        let code = self.0.iter().filter(|(_, mapping)| mapping.is_code);
+        code.map(|(path, mapping)| (path.clone(), mapping.end))
+            .collect()
     }
 
     /// Opens and hashes those whose path still leads to them: a host gets nothing that the program has not had.
@@ -42,7 +62,7 @@ impl MappedPaths {
         (digests, breaks): (&Digests, &LeaseBreaks),
         only_code: bool,
     ) -> Vec<(FileIdentity, Arc<File>)> {
-        let identify = |(path, &(inode, is_code)): (&String, _)| {
+        let identify = |(path, &Mapping { inode, is_code, .. }): (&String, _)| {
             let file = mapped_files::open(path).ok()?;
             let is_unwritten = || {
                 let is_open = breaks

@@ -52,8 +52,13 @@ pub(crate) fn check_native(setup: &Setup, pid: i32, host: &Host) -> Result<(), R
     }
 }
 
+/// Whether a script, a variable or a file of arguments has such an option anywhere.
+pub(crate) fn mentions_native(text: &[u8]) -> bool {
+    (NATIVE_OPTIONS.iter()).any(|option| memchr::memmem::find(text, option.as_bytes()).is_some())
+}
+
 /// Scripts and assignments such as `CFLAGS=-march=native` only pass the option on.
-fn is_native_option(word: &str) -> bool {
+pub(crate) fn is_native_option(word: &str) -> bool {
     (word.starts_with('-') || word.starts_with("target"))
         && NATIVE_OPTIONS.iter().any(|end| word.ends_with(end))
 }

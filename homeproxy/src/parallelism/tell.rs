@@ -41,6 +41,9 @@ impl Parallelism {
         let mut call = plan.call.clone();
         for (found, treatment) in &plan.tools {
             let Found { tool, line, .. } = found;
+            if tool.kind == Kind::Counter && self.has_tasks && host.is_some() {
+                continue;
+            }
             let floor = plan.numbers.floor(tool);
             if tool.drives() {
                 let may_wait = tool.kind == Kind::Build

@@ -66,7 +66,7 @@ impl Offers {
     /// Gets the first offers of a job with slots. Its command has not begun yet.
     pub(super) fn begin(&self) {
         let setup = &self.0.job.setup;
-        if setup.spares_home && setup.cluster.is_none() {
+        if (setup.spares_home || setup.tasks.is_some()) && setup.cluster.is_none() {
             offer_private_cluster(&self.0.job);
         } else if setup.best && setup.cluster.is_some() {
             // Tools count the cores only once.

@@ -15,7 +15,7 @@ use node::resources::{cpus, io_calls, memory};
 use sys::proc_text::stat::{self, Field};
 use sys::thread::SMALL_STACK_BYTES;
 
-use super::{HOME, new_slots, node_id, number};
+use super::{HOME, new_slots, number};
 use crate::accounting::cpu_time::Accounts;
 use crate::accounting::idle_time::{Cause, IdleTime};
 use crate::accounting::profile::cpu_time_us;
@@ -52,6 +52,7 @@ const SERVED_OF_PROXY: f64 = 2.0;
 pub(crate) struct Sampler {
     /// Whether the job's new programs get slots.
     gives_slots: bool,
+    has_tasks: bool,
     /// Whether all processes are sampled. Otherwise there are no offers, and only those that belong on the job's node are.
     samples_all: bool,
     hosts: Arc<Hosts>,
@@ -89,9 +90,11 @@ struct Watched {
 impl Sampler {
     pub(crate) fn of(job: &Arc<Job>) -> Sampler {
         let (setup, may_leave) = (&job.setup, job.hosts.refusal().is_none());
-        let gives_slots = may_leave && setup.best && (setup.cluster.is_some() || setup.spares_home);
+        let has_offers = setup.cluster.is_some() || setup.spares_home || setup.tasks.is_some();
+        let gives_slots = may_leave && setup.best && has_offers;
         Sampler {
             gives_slots,
+            has_tasks: setup.tasks.is_some(),
             samples_all: gives_slots || may_leave && setup.cluster.is_some(),
             hosts: Arc::clone(&job.hosts),
             accounts: Arc::clone(&job.accounts),
@@ -211,11 +214,11 @@ impl Sampler {
         }
     }
 
-    pub(crate) fn prepared(&mut self, node: u32, executable: Executable) {
-        match self.hosts.ready(node) {
-            Ok(_) => self.report(|slots, _| slots.prepared(node_id(node), executable)),
-            Err(_) => self.report(|slots, now| slots.failed(node_id(node), now)),
-        }
+    /// Returns the code that the last run of `executable` has mapped at home.
+    pub(super) fn code(&self, executable: Executable) -> node::api::task::Code {
+        self.files
+            .get(&executable)
+            .map_or_else(Vec::new, MappedPaths::code)
     }
 
     pub(crate) fn forked(&mut self, pid: i32, parent: i32) {
@@ -223,18 +226,18 @@ impl Sampler {
         self.watch(pid, |_| 0.0);
     }
 
-    /// Process `pid` is stopped at its execve. Returns where its program starts, unless it needs a slot.
+    /// Process `pid` is stopped at its execve. Returns where its program starts, unless it needs a slot. A `task`
+    /// is told from others in its own way.
     pub(super) fn executed(
         &mut self,
         pid: i32,
         new: &NewProgram,
         birth: &Birth,
+        task: Option<Program>,
     ) -> Option<Decision> {
-        let program = if self.samples_all {
-            program(pid, new)
-        } else {
-            Default::default()
-        };
+        let program = task
+            .or_else(|| self.samples_all.then(|| program(pid, new)))
+            .unwrap_or_default();
         let decision = self.report(|slots, now| slots.executed(pid, program, birth, now));
         self.watch(pid, |sampler| sampler.cpu_seconds(pid));
         // A program that earlier jobs have run may leave before one of its processes has shown its files.
@@ -253,7 +256,10 @@ impl Sampler {
     }
 
     /// Process `pid` is about to end, has used this, and has mapped so many bytes of `files`.
-    pub(crate) fn ends(&mut self, pid: i32, usage: Usage, files: u64, is_at_home: bool) {
+    pub(crate) fn ends(&mut self, pid: i32, mut usage: Usage, files: u64, is_at_home: bool) {
+        if is_at_home && self.has_tasks && usage.may_compute() {
+            usage.traffic = io_calls::of_task(pid);
+        }
         if is_at_home && self.slots.needs_details(pid, &usage) {
             self.note_files(pid);
         }
@@ -385,7 +391,10 @@ impl Sampler {
             return;
         };
         if self.samples_all && self.slots.needs_details(pid, &usage) {
-            usage.traffic = io_calls::at_home(pid);
+            usage.traffic = match self.has_tasks {
+                true => io_calls::of_task(pid),
+                false => io_calls::at_home(pid),
+            };
             usage.inherited = self.measure_inherited(pid, None).unwrap_or(0);
             if self
                 .slots

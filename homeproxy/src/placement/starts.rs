@@ -49,10 +49,11 @@ impl Placement {
                 is_command: true,
                 ..Birth::default()
             },
+            None,
         );
     }
 
-    fn keep_waiting(&mut self, core: &mut Core, program: Program) {
+    pub(super) fn keep_waiting(&mut self, core: &mut Core, program: Program) {
         self.waiting
             .insert(program.pid(), core.keep_waiting(program));
     }
@@ -73,12 +74,20 @@ impl Placement {
     fn place_now(&mut self, core: &mut Core, program: Program) {
         let pid = program.pid();
         let birth = Birth {
-            is_command: !core.has_started(),
+            is_command: !core.has_started() || self.tasks.is_some() && pid == core.command(),
             drives: self.parallelism.as_ref().is_some_and(|all| all.drives(pid)),
             ..birth_of(&program)
         };
-        let decision = self.sampler.executed(pid, &program.new, &birth);
+        let decision = match self.tasks {
+            Some(_) => self.executed_for_task(&program, &birth),
+            None => self.sampler.executed(pid, &program.new, &birth, None),
+        };
         let decision = decision.or_else(|| self.sampler.take_start(pid, self.parallelism.as_ref()));
+        if let Some(decision) = decision.filter(|decision| self.is_task(decision)) {
+            self.start_task(core, program, &decision);
+            self.take_steps(core);
+            return;
+        }
         let at = match (decision.map(|it| it.why), program.deputy()) {
             (Some(Why::Inherited), Some(deputy)) => Some(Ok(Arc::clone(&deputy.host))),
             _ => decision.and_then(|decision| self.place_of(pid, &decision)),
@@ -92,8 +101,15 @@ impl Placement {
     }
 
     /// Starts a program on a host, or at home for a reason.
-    fn start(&mut self, core: &mut Core, program: Program, at: Result<Arc<Host>, Reason>) {
+    pub(super) fn start(
+        &mut self,
+        core: &mut Core,
+        program: Program,
+        at: Result<Arc<Host>, Reason>,
+    ) {
         let pid = program.pid();
+        let kept = self.tasks.as_ref().and_then(|tasks| tasks.why_kept(pid));
+        let at = kept.map_or(at, Err);
         let is_helper = matches!(at, Err(Reason::Helper));
         self.helpers.extend(is_helper.then_some(pid));
         let stops_at_end = self.setup.best && !is_helper;

@@ -60,10 +60,15 @@ impl Tracer {
         self.resume(tid, Resume::Run)
     }
 
-    /// Corrects the result of a watched call, if that is a wait which no filter has stopped.
+    /// Corrects the result of a watched call, if that is a wait or asks for CPU time, and no filter has stopped it.
     pub(super) fn add_to_wait(&mut self, pid: i32, tid: i32, regs: &Registers) -> Result<()> {
-        let is_wait = [libc::SYS_wait4, libc::SYS_waitid].contains(&(regs.orig_rax as i64));
-        match is_wait && !self.job.accounts.counts(pid) {
+        let calls = [
+            libc::SYS_wait4,
+            libc::SYS_waitid,
+            libc::SYS_getrusage,
+            libc::SYS_times,
+        ];
+        match calls.contains(&(regs.orig_rax as i64)) && !self.job.accounts.counts(pid) {
             true => self.add_to_result(tid),
             false => Ok(()),
         }
@@ -85,6 +90,15 @@ impl Tracer {
                 .filter(|tid| waits_for_usage(*tid)),
         ) {
             self.watch_running(tid);
+        }
+    }
+
+    /// Watches the next calls of the parent of process `child`, which ends, if tasks have computed for that. A shell
+    /// asks for the time of its children behind its wait.
+    pub(super) fn watch_parent_of_tasks(&mut self, child: i32) {
+        if self.job.setup.tasks.is_some() && self.job.accounts.has_time_elsewhere(child) {
+            self.watch_waits_for(child);
+            self.watch_running(kin::parent(child));
         }
     }
 

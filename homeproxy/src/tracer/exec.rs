@@ -194,12 +194,10 @@ impl Tracer {
                 ptrace::kill(pid, libc::SIGKILL)
             }
             Err(error) => {
-                self.job.journal.record(
-                    pid,
-                    Fact::Stays {
-                        reason: &error.reason(),
-                    },
-                );
+                let reason = &error.reason();
+                if !matches!(reason, Reason::IsTask(_)) {
+                    self.job.journal.record(pid, Fact::Stays { reason });
+                }
                 self.job.mapped.release_of(pid);
                 self.job.mapped.shared.runs_at_home(pid);
                 if pid == self.job.setup.target && self.job.setup.node != HOME_NODE {

@@ -17,6 +17,7 @@ use super::migration::bound::Bound;
 use super::phases::Goal;
 use super::table::Process;
 use super::{HeldThread, Program, Result, Start, Tracer, WantedPages};
+use crate::accounting::fact::Fact;
 use crate::hosts::Host;
 use crate::inbox::{Destination, Done, Movers, Returned, Seen};
 use crate::process::deputy::{Deputy, DeputyThread};
@@ -114,6 +115,28 @@ impl Core {
         self.0.attempt(program.pid, "start its program", |tracer| {
             tracer.start_program(program, start, prepare)
         });
+    }
+
+    /// Has the process of a program at home execute `file` instead, which stands for it while it runs on `node`. Then
+    /// [start](Self::start) it.
+    pub(crate) fn stand_in(
+        &mut self,
+        program: &Program,
+        node: u32,
+        file: &[u8],
+        call: &Invocation,
+    ) -> Result<(), Reason> {
+        let journal = &self.0.job.journal;
+        journal.record(
+            program.pid,
+            Fact::Placed {
+                node,
+                page_bytes: 0,
+            },
+        );
+        image::inject::execute(program.pid, file, call).map_err(|error| error.reason())?;
+        journal.record(program.pid, Fact::Running);
+        Ok(())
     }
 
     /// Leaves a program stopped at home, until it is [started](Self::start).

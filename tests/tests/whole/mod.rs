@@ -15,6 +15,7 @@ mod mounts;
 mod network;
 mod scale;
 mod secrets;
+mod tasks;
 mod terminal;
 mod versions;
 mod watchers;

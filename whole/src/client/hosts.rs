@@ -1,11 +1,13 @@
 //! Chooses the host, and finds the deputy of its container or starts one.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use cluster::load::Load;
 use node::api::daemon::{Client, Status};
 use node::api::job::HOME_NODE;
 use node::api::job_daemon::{Awaited, Held};
@@ -17,7 +19,7 @@ use super::Options;
 use super::starting::Starting;
 use crate::shared::job::Spec;
 use crate::shared::local;
-use crate::shared::requests::{self, Request};
+use crate::shared::requests::{self, Request, Use};
 use crate::shared::setup::{Intent, Route, Way};
 use crate::shared::view::{self, View};
 
@@ -33,18 +35,43 @@ pub enum Wanted {
     Ssh(Vec<String>),
     /// A member of the cluster, or one of the usual ssh hosts.
     Named(String),
+    /// A host that home's daemon has reached already, or the daemon with this name.
+    Reached(String, Option<String>),
     /// A private node with this number.
     Embedded(u32),
 }
 
-/// Returns a connection to a deputy for a `job`.
-pub(super) fn connect(options: &Options, job: &Spec) -> anyhow::Result<UnixStream> {
-    let over_ssh = |hosts: &[String]| match existing(options, hosts, "ssh")? {
-        Some(deputy) => Ok(deputy),
-        None => log_in(options, job, hosts),
+/// A connection to a deputy, and the most jobs with which its container is still the right choice.
+type Choice = (UnixStream, u32);
+
+/// Returns a deputy for a `job`.
+pub(super) fn connect(options: &Options, job: &Spec) -> anyhow::Result<Choice> {
+    let over_ssh = |hosts: &[String]| match hosts {
+        [host] => on_host(options, job, (host, "ssh"), || {
+            let (held, status) = log_in(options, hosts)?;
+            Ok((
+                route(options, &status, Way::Ssh(held.name.clone())),
+                Some(held),
+            ))
+        }),
+        _ => among(options, job, (hosts, "ssh"), || {
+            let (held, status) = log_in(options, hosts)?;
+            Ok((Way::Ssh(held.name.clone()), status, Some(held)))
+        }),
     };
     match &options.wanted {
         Wanted::Ssh(hosts) => over_ssh(hosts),
+        Wanted::Reached(host, daemon) => {
+            let (way, kind) = daemon
+                .clone()
+                .map_or((Way::Cluster, "cluster"), |name| (Way::Ssh(name), "ssh"));
+            on_host(options, job, (host, kind), || {
+                Ok((
+                    route(options, &Client::of_job(way.daemon())?.status()?, way),
+                    None,
+                ))
+            })
+        }
         Wanted::Embedded(node) => {
             let route = Route {
                 way: Way::Embedded,
@@ -52,11 +79,9 @@ pub(super) fn connect(options: &Options, job: &Spec) -> anyhow::Result<UnixStrea
                 cluster: None,
                 timeout_s: None,
             };
-            let host = node.to_string();
-            existing(options, std::slice::from_ref(&host), "embedded")?.map_or_else(
-                || start_or_join(options, job, &host, "embedded", || Ok((route, None))),
-                Ok,
-            )
+            on_host(options, job, (&node.to_string(), "embedded"), || {
+                Ok((route, None))
+            })
         }
         Wanted::Named(name) if node::ssh_hosts::listed()?.contains(name) => {
             over_ssh(std::slice::from_ref(name))
@@ -85,7 +110,9 @@ pub(super) fn connect(options: &Options, job: &Spec) -> anyhow::Result<UnixStrea
                 !drains,
                 "--whole on {name}: it is drained (`mosctl undrain` there ends that)"
             );
-            on_members(options, job, &status, std::slice::from_ref(name))
+            on_host(options, job, (name, "cluster"), || {
+                Ok((route(options, &status, Way::Cluster), None))
+            })
         }
         Wanted::Usual => match &node::ssh_hosts::listed()?[..] {
             [] => {
@@ -94,7 +121,9 @@ pub(super) fn connect(options: &Options, job: &Spec) -> anyhow::Result<UnixStrea
                     .ok()
                     .filter(|status| !status.idlest_first().is_empty());
                 let status = status.context("--whole needs a host: name one with --ssh HOST or in HOMENODE_SSH_HOSTS, or see `mosctl doctor` if there is a cluster")?;
-                on_members(options, job, &status, &status.idlest_first())
+                among(options, job, (&status.idlest_first(), "cluster"), || {
+                    Ok((Way::Cluster, status, None))
+                })
             }
             hosts => over_ssh(hosts),
         },
@@ -111,66 +140,88 @@ fn route(options: &Options, status: &Status, way: Way) -> Route {
     }
 }
 
-fn on_members(
+/// Returns the daemon that has logged in to these `hosts`. A deputy holds it for as long as its container lingers.
+fn log_in(options: &Options, hosts: &[String]) -> anyhow::Result<(Held, Status)> {
+    linger::leave_removable_directory();
+    let login = Login {
+        programs: &options.programs,
+        hosts,
+        awaited: Awaited::Named,
+        shows_progress: options.shows_progress,
+    };
+    let held = login.shared(Duration::ZERO)?;
+    held.warnings
+        .iter()
+        .for_each(|warning| eprintln!("mosexec: {warning}"));
+    let status = Client::of_job(Some(&held.name))?.status()?;
+    Ok((held, status))
+}
+
+/// Joins the container on a `host`, or starts one. Jobs that start at once `prepare` its route once.
+fn on_host(
     options: &Options,
     job: &Spec,
-    status: &Status,
-    hosts: &[String],
-) -> anyhow::Result<UnixStream> {
-    match existing(options, hosts, "cluster")? {
-        Some(deputy) => Ok(deputy),
-        None => first_that_serves(hosts, |host| {
-            start_or_join(options, job, host, "cluster", || {
-                Ok((route(options, status, Way::Cluster), None))
-            })
-        }),
-    }
-}
-
-fn log_in(options: &Options, job: &Spec, hosts: &[String]) -> anyhow::Result<UnixStream> {
-    let log_in = || {
-        linger::leave_removable_directory();
-        let login = Login {
-            programs: &options.programs,
-            hosts,
-            awaited: Awaited::Named,
-            shows_progress: options.shows_progress,
-        };
-        // The deputy holds it for as long as the container lingers.
-        let held = login.shared(Duration::ZERO)?;
-        held.warnings
-            .iter()
-            .for_each(|warning| eprintln!("mosexec: {warning}"));
-        let status = Client::of_job(Some(&held.name))?.status()?;
-        anyhow::Ok((held, status))
+    (host, way): (&str, &str),
+    prepare: impl FnOnce() -> anyhow::Result<(Route, Option<Held>)>,
+) -> anyhow::Result<Choice> {
+    let deputy = match existing(options, host, way)? {
+        Some((deputy, _)) => deputy,
+        None => start_or_join(options, job, host, way, prepare)?,
     };
-    if let [host] = hosts {
-        // Jobs that start at once log in once.
-        return start_or_join(options, job, host, "ssh", || {
-            log_in().map(|(held, status)| {
-                (
-                    route(options, &status, Way::Ssh(held.name.clone())),
-                    Some(held),
-                )
-            })
-        });
-    }
-    let (held, status) = log_in()?;
-    first_that_serves(&status.idlest_first(), |host| {
-        start_or_join(options, job, host, "ssh", || {
-            Ok((route(options, &status, Way::Ssh(held.name.clone())), None))
-        })
-    })
+    Ok((deputy, u32::MAX))
 }
 
-fn first_that_serves(
-    hosts: &[String],
-    start: impl Fn(&str) -> anyhow::Result<UnixStream>,
-) -> anyhow::Result<UnixStream> {
-    let mut refusals = Vec::new();
+/// Chooses among `hosts`. A container without a job needs no further question: its caches are warm. Otherwise `reach`
+/// gets their loads.
+fn among(
+    options: &Options,
+    job: &Spec,
+    (hosts, kind): (&[String], &str),
+    reach: impl FnOnce() -> anyhow::Result<(Way, Status, Option<Held>)>,
+) -> anyhow::Result<Choice> {
+    let mut containers = BTreeMap::new();
     for host in hosts {
-        match start(host) {
-            Ok(deputy) => return Ok(deputy),
+        match existing(options, host, kind)? {
+            Some((deputy, Use { jobs: 0, .. })) => return Ok((deputy, 0)),
+            found => containers.extend(found.map(|found| (host.clone(), found))),
+        }
+    }
+    let (way, status, _held) = match reach() {
+        Ok(reached) => reached,
+        Err(error) => {
+            return containers
+                .pop_first()
+                .map(|(_, (deputy, _))| (deputy, u32::MAX))
+                .ok_or(error);
+        }
+    };
+    let room = |host: &String| {
+        let load = status
+            .nodes
+            .iter()
+            .find(|node| node.name == *host)
+            .and_then(|node| node.load);
+        Room::of(load, containers.get(host).map(|(_, used)| *used))
+    };
+    let mut rooms = Vec::from_iter(
+        status
+            .idlest_first()
+            .into_iter()
+            .map(|host| (room(&host), host)),
+    );
+    rooms.sort_by(|(one, _), (other, _)| other.worth.total_cmp(&one.worth));
+    let mut refusals = Vec::new();
+    for (Room { jobs_max, .. }, host) in rooms {
+        let start = || {
+            start_or_join(options, job, &host, kind, || {
+                Ok((route(options, &status, way.clone()), None))
+            })
+        };
+        match containers
+            .remove(&host)
+            .map_or_else(start, |(deputy, _)| Ok(deputy))
+        {
+            Ok(deputy) => return Ok((deputy, jobs_max)),
             Err(error) => refusals.push(format!("{error:#}")),
         }
     }
@@ -179,6 +230,31 @@ fn first_that_serves(
         "no host takes guests: see `mosctl doctor`"
     );
     bail!(refusals.join("\nmosexec: "))
+}
+
+/// What a host offers a further job.
+struct Room {
+    /// Its idle cores. On a full host it is the negative number of threads for each core.
+    worth: f32,
+    jobs_max: u32,
+}
+
+impl Room {
+    /// A job counts at once, though the `load` shows it only after a second. Cores with warm caches count double.
+    fn of(load: Option<Load>, container: Option<Use>) -> Room {
+        let Use { jobs, cores } = container.unwrap_or_default();
+        let cores = load.map_or(cores, |load| load.cores.into()).max(1);
+        let busy = load.map_or(0.0, |load| load.runnable).max(jobs as f32);
+        let worth = match cores as f32 - busy {
+            idle @ 0.5.. if container.is_some() => 2.0 * idle,
+            idle @ 0.5.. => idle,
+            _ => -busy / cores as f32,
+        };
+        Room {
+            worth,
+            jobs_max: jobs.max(cores - 1),
+        }
+    }
 }
 
 /// Returns the names that the socket for a host may have. Jobs share a container only if they run the same programs with the same rights.
@@ -202,27 +278,23 @@ fn names(options: &Options, host: &str, way: &str) -> anyhow::Result<Vec<String>
 }
 
 /// Connects to a deputy that sees the files as this process does. One that is starting answers when it is ready.
-fn join(name: &str) -> Option<UnixStream> {
+fn join(name: &str) -> Option<(UnixStream, Use)> {
     let deputy = requests::connect(name).ok()?;
     local::send(&deputy, &Request::View, &[]).ok()?;
-    local::receive::<View>(&deputy)
-        .ok()?
-        .0
-        .is_like(&View::own(
-            view::open_shared_memory()
-                .as_ref()
-                .and_then(view::device_of),
-        ))
-        .then_some(deputy)
+    let ((its, used), _) = local::receive::<(View, Use)>(&deputy).ok()?;
+    let own = View::own(
+        view::open_shared_memory()
+            .as_ref()
+            .and_then(view::device_of),
+    );
+    its.is_like(&own).then_some((deputy, used))
 }
 
-/// Connects to a container that lingers on one of the `hosts`. Its warm caches are worth more than another host's idle cores.
-fn existing(options: &Options, hosts: &[String], way: &str) -> anyhow::Result<Option<UnixStream>> {
-    let names = hosts
+/// Connects to a container that lingers on a `host`.
+fn existing(options: &Options, host: &str, way: &str) -> anyhow::Result<Option<(UnixStream, Use)>> {
+    Ok(names(options, host, way)?
         .iter()
-        .map(|host| names(options, host, way))
-        .collect::<anyhow::Result<Vec<_>>>()?;
-    Ok(names.iter().flatten().find_map(|name| join(name)))
+        .find_map(|name| join(name)))
 }
 
 /// Starts a deputy with the route that `prepare` returns, unless another job has just done so.
@@ -238,7 +310,7 @@ fn start_or_join(
     for name in names(options, host, way)?.iter().chain([&unique]) {
         let listener = match UnixListener::bind_addr(&requests::address(name)?) {
             Err(error) if error.kind() == ErrorKind::AddrInUse => match join(name) {
-                Some(deputy) => return Ok(deputy),
+                Some((deputy, _)) => return Ok(deputy),
                 None => continue,
             },
             bound => bound.context("make the socket of the deputy")?,

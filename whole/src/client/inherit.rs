@@ -1,21 +1,20 @@
 //! Finds out all that the command would inherit from mosexec.
 
-use std::ffi::OsString;
 use std::fs::{self, File, Metadata};
 use std::io::{Seek, SeekFrom};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::mem::ManuallyDrop;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use nix::fcntl::{FcntlArg, fcntl};
-use nix::sys::socket::{SockType, getsockopt, sockopt};
+use nix::sys::socket::{SockType, UnixAddr, getsockname, getsockopt, sockopt};
 use sys::proc_text::{self, fdinfo::FdInfo, stat::Field};
 use sys::{limits, process};
 
-use super::Options;
 use super::terminal::Terminal;
+use super::{Options, jobserver};
 use crate::shared::job::{Channel, FILES_MAX, Inherited, Source, Spec, WORD_BYTES_MAX};
 use crate::shared::view::is_of_container;
 
@@ -30,13 +29,14 @@ const MEMORY_DEVICES: [(u32, &str); 5] = [
 /// The flags of an open file that it is opened with again.
 const KEPT_FLAGS: i32 =
     libc::O_ACCMODE | libc::O_APPEND | libc::O_NONBLOCK | libc::O_PATH | libc::O_DIRECTORY;
-/// The words of `MAKEFLAGS` that name a jobserver.
-const JOBSERVER: [&[u8]; 2] = [b"--jobserver-auth=", b"--jobserver-fds="];
-
 pub(super) struct Inheritance {
     pub(super) spec: Spec,
     /// The file of each of the spec's.
     files: Vec<File>,
+    /// The descriptors themselves, but for the standard ones. A task that starts at home after all needs them.
+    originals: Vec<ManuallyDrop<OwnedFd>>,
+    /// The first of them that a job does not get exactly as it is.
+    pub(super) inexact: Option<i32>,
     terminal: Option<Terminal>,
 }
 
@@ -49,8 +49,9 @@ struct Open {
 }
 
 impl Inheritance {
-    /// Takes over the descriptors. Call it before any is opened that an exec would keep.
-    pub(super) fn take(options: &Options) -> anyhow::Result<Inheritance> {
+    /// Takes over the descriptors. Call it before any is opened that an exec would keep. A task gets a jobserver for so
+    /// many `threads` in place of the one that it has.
+    pub(super) fn take(options: &Options, threads: Option<u32>) -> anyhow::Result<Inheritance> {
         sys::inherited::restore();
         let status = proc_text::read("/proc/self/status").context("read /proc/self/status")?;
         let set = |name| proc_text::set_field(&status, name).unwrap_or(0);
@@ -58,7 +59,19 @@ impl Inheritance {
             .map(|kind| limits::get(0, kind).map(|limit| (limit.soft, limit.hard)))
             .collect::<Result<_, _>>()?;
         limits::raise(0, limits::RLIMIT_NOFILE, limits::UNLIMITED)?;
-        let open = open_files().context("examine the inherited descriptors")?;
+        let (mut open, originals) = open_files().context("examine the inherited descriptors")?;
+        let mut environment = options.environment.clone();
+        let taken = Vec::from_iter(open.iter().flat_map(|open| open.numbers.clone()));
+        let tokens =
+            threads.and_then(|threads| jobserver::replace(&mut environment, &taken, threads));
+        for open in &mut open {
+            open.numbers.retain(|number| {
+                tokens
+                    .as_ref()
+                    .is_none_or(|it| !it.numbers.contains(number))
+            });
+        }
+        open.retain(|open| !open.numbers.is_empty());
         ensure!(
             open.len() <= FILES_MAX,
             "--whole passes on at most {FILES_MAX} open files, and there are {}: close some",
@@ -67,7 +80,15 @@ impl Inheritance {
         let is_in_pipeline = open
             .iter()
             .any(|open| open.numbers.contains(&1) && open.meta.file_type().is_fifo());
-        let terminal = Terminal::find(open.iter().map(|open| &open.file), is_in_pipeline);
+        let terminal = Terminal::find(
+            open.iter().map(|open| &open.file),
+            is_in_pipeline,
+            threads.is_some(),
+        );
+        let inexact = open
+            .iter()
+            .find(|open| !open.is_exact(terminal.as_ref()))
+            .map(|open| open.numbers[0]);
         let described = open.into_iter().filter_map(|open| {
             Some((
                 Inherited {
@@ -77,13 +98,15 @@ impl Inheritance {
                 open.file,
             ))
         });
-        let (inherited, files) = described.unzip();
+        let (mut inherited, files): (Vec<_>, _) = described.unzip();
+        inherited.extend(tokens);
         let mut spec = Spec {
             work: options.work,
             host: String::new(),
             is_confined: options.confined.is_some(),
             command: options.command.clone(),
-            environment: std::env::vars_os().collect(),
+            file: None,
+            environment,
             directory: directory()?.into(),
             umask: proc_text::status_field(&status, "Umask:")
                 .and_then(|mask| u32::from_str_radix(mask, 8).ok())
@@ -103,7 +126,9 @@ impl Inheritance {
             interpreters: crate::shared::interpreters::own(),
             jobs: options.jobs,
         };
-        leave_jobserver(&mut spec);
+        if threads.is_none() {
+            jobserver::leave(&mut spec);
+        }
         let words = spec.command.iter().chain(
             spec.environment
                 .iter()
@@ -117,6 +142,8 @@ impl Inheritance {
         Ok(Inheritance {
             spec,
             files,
+            originals,
+            inexact,
             terminal,
         })
     }
@@ -129,14 +156,22 @@ impl Inheritance {
     }
 
     /// Closes those files, so that they end when the job closes them. Only standard error stays, for messages.
-    pub(super) fn release(&mut self) -> std::io::Result<Option<Terminal>> {
+    pub(super) fn release(&mut self) -> std::io::Result<()> {
+        self.originals
+            .drain(..)
+            .map(ManuallyDrop::into_inner)
+            .for_each(drop);
         let mut kinds = self.spec.files.iter();
         self.files.retain(|_| {
             kinds
                 .next()
                 .is_some_and(|inherited| matches!(inherited.source, Source::Path { .. }))
         });
-        process::discard(0..2).map(|()| self.terminal.take())
+        process::discard(0..2)
+    }
+
+    pub(super) fn take_terminal(&mut self) -> Option<Terminal> {
+        self.terminal.take()
     }
 
     /// Moves the files that the job has opened again to where it has left them.
@@ -170,7 +205,8 @@ fn directory() -> anyhow::Result<PathBuf> {
     Ok(directory)
 }
 
-fn open_files() -> std::io::Result<Vec<Open>> {
+/// Returns the inherited files, and their descriptors but for the standard ones. All stay open in the next program.
+fn open_files() -> std::io::Result<(Vec<Open>, Vec<ManuallyDrop<OwnedFd>>)> {
     let own = std::process::id().cast_signed();
     let is_inherited = |fd: &i32| {
         FdInfo::of(own, *fd)
@@ -179,17 +215,15 @@ fn open_files() -> std::io::Result<Vec<Open>> {
             .is_some_and(|flags| flags & libc::O_CLOEXEC == 0)
     };
     let numbers = Vec::from_iter(proc_text::descriptors(own)?.filter(is_inherited));
-    let mut all = Vec::<Open>::new();
+    let (mut all, mut originals) = (Vec::<Open>::new(), Vec::new());
     for (number, fd) in numbers
         .into_iter()
         .filter_map(|number| Some((number, process::inherited(number)?)))
     {
-        // A standard descriptor stays open.
-        let file = File::from(if number <= 2 {
-            std::mem::ManuallyDrop::new(fd).try_clone()?
-        } else {
-            fd
-        });
+        let fd = ManuallyDrop::new(fd);
+        process::place(fd.as_fd(), number)?;
+        let file = File::from(fd.try_clone()?);
+        originals.extend((number > 2).then_some(fd));
         let open = Open {
             numbers: vec![number],
             meta: file.metadata()?,
@@ -201,7 +235,7 @@ fn open_files() -> std::io::Result<Vec<Open>> {
             None => all.push(open),
         }
     }
-    Ok(all)
+    Ok((all, originals))
 }
 
 impl Open {
@@ -242,6 +276,24 @@ impl Open {
         .then_some(path)
     }
 
+    /// Whether a program can do with its stand-in all that it is likely to do with the file.
+    fn is_exact(&self, terminal: Option<&Terminal>) -> bool {
+        let (kind, is_standard) = (
+            self.meta.file_type(),
+            self.numbers.iter().all(|number| *number <= 2),
+        );
+        match self.source(terminal) {
+            None => false,
+            Some(Source::Stream(channel)) if kind.is_file() => {
+                is_standard || channel == Channel::Log && self.flags & libc::O_APPEND != 0
+            }
+            // A pipe that is open both ways is a semaphore.
+            Some(Source::Stream(channel)) if kind.is_fifo() => channel != Channel::Duplex,
+            Some(Source::Stream(_)) => getsockname::<UnixAddr>(self.file.as_raw_fd()).is_ok(),
+            Some(_) => true,
+        }
+    }
+
     /// `None`: the file cannot cross, and is closed in the job.
     fn source(&self, terminal: Option<&Terminal>) -> Option<Source> {
         let (kind, access) = (self.meta.file_type(), self.flags & libc::O_ACCMODE);
@@ -276,31 +328,5 @@ impl Open {
             () if access == libc::O_RDONLY || kind.is_file() => Channel::Input,
             () => Channel::Duplex,
         }))
-    }
-}
-
-/// The tokens of an outer make stand for home's cores, and cannot cross. The job gets the host's cores instead.
-fn leave_jobserver(spec: &mut Spec) {
-    let is_jobserver = |word: &[u8]| JOBSERVER.iter().any(|start| word.starts_with(start));
-    for (_, flags) in spec
-        .environment
-        .iter_mut()
-        .filter(|(name, _)| name == "MAKEFLAGS" || name == "CARGO_MAKEFLAGS")
-    {
-        let words = Vec::from_iter(flags.as_bytes().split(|byte| *byte == b' '));
-        let (options, variables) = words.split_at(
-            words
-                .iter()
-                .position(|word| *word == b"--")
-                .unwrap_or(words.len()),
-        );
-        if options.iter().any(|word| is_jobserver(word)) {
-            let others = options
-                .iter()
-                .filter(|word| !is_jobserver(word) && !word.starts_with(b"-j"));
-            *flags =
-                OsString::from_vec(Vec::from_iter(others.chain(variables).copied()).join(&b' '));
-            spec.jobs.get_or_insert(None);
-        }
     }
 }

@@ -49,7 +49,7 @@ pub(super) fn start(options: &Options, started: &Started) {
     say(&Vec::from_iter(
         earlier.map(|line| format!("of an earlier job: {line}")),
     ));
-    if !started.saved.is_empty() && options.work == Work::Command && !options.is_quiet {
+    if !started.saved.is_empty() && !options.work.is_about_saved() && !options.is_quiet {
         say(&Vec::from_iter(
             started.saved.iter().map(ToString::to_string),
         ));
@@ -66,7 +66,8 @@ pub(super) fn start(options: &Options, started: &Started) {
             if *cores == 1 { "core" } else { "cores" }
         )]);
     }
-    if started.exceeds_home && started.earlier_jobs == 0 && !options.is_quiet {
+    let is_first = started.earlier_jobs == 0 && options.work != Work::Keeper;
+    if started.exceeds_home && is_first && !options.is_quiet {
         say(&[format!(
             "the processor of {host} has features that this one lacks: what is compiled there for `native` may not run here"
         )]);
@@ -177,7 +178,7 @@ pub(super) fn end(
             "waited_us": micros(outcome.waited),
             "waited_calls": outcome.misses,
             "draining_us": micros(outcome.draining),
-            "cpu_away_us": micros(outcome.exit.cpu),
+            "cpu_away_us": micros(outcome.exit.cpu()),
             "cpu_home_us": micros(outcome.deputy_cpu),
             "locked_away_us": micros(outcome.locked),
             "locked_home_us": micros(outcome.deputy_locked),
@@ -194,7 +195,7 @@ pub(super) fn end(
 
 fn report(started: &Started, outcome: &Outcome, starting: Duration, elapsed: Duration) -> String {
     let Started { host, cores, .. } = started;
-    let busy = outcome.exit.cpu.as_secs_f64() / elapsed.as_secs_f64();
+    let busy = outcome.exit.cpu().as_secs_f64() / elapsed.as_secs_f64();
     let rows = [
         (
             "starting",
@@ -225,7 +226,7 @@ fn report(started: &Started, outcome: &Outcome, starting: Duration, elapsed: Dur
         ),
         (
             "CPU time there",
-            outcome.exit.cpu,
+            outcome.exit.cpu(),
             format!("{busy:.1} of {cores} cores"),
         ),
         (
@@ -254,7 +255,7 @@ fn report(started: &Started, outcome: &Outcome, starting: Duration, elapsed: Dur
             "The link bounds what the job leaves: less debug information, or a cable, would help.",
         ),
         (
-            *cores > 1 && busy < 1.2 && is_long(outcome.exit.cpu),
+            *cores > 1 && busy < 1.2 && is_long(outcome.exit.cpu()),
             "The job uses one core: -j gives make and ctest all of the host's.",
         ),
     ];

@@ -16,7 +16,7 @@ use super::running::{Running, Usage};
 use super::{Deputy, Job};
 use crate::deputy::mirror::Mirror;
 use crate::shared::job::{Spec, Work};
-use crate::shared::requests::{Description, Reply, Request, Started};
+use crate::shared::requests::{Description, Reply, Request, Started, Use};
 use crate::shared::stream::{End, Side, Stream};
 use crate::shared::view::{self, View};
 use crate::shared::wire::{Flow, JobId, StreamId, ToHost};
@@ -36,6 +36,7 @@ pub(super) struct HomeSide {
 
 impl Side for HomeSide {
     fn send(&self, id: StreamId, flow: Flow) {
+        lock(&self.deputy.state).note_flow(id, &flow, false);
         self.deputy.host.send(&ToHost::Stream(id, flow));
     }
 
@@ -62,10 +63,14 @@ pub(super) fn serve(deputy: &Arc<Deputy>, socket: UnixStream) -> io::Result<()> 
         match local::receive(&socket)? {
             (Request::View, _) => {
                 check_host(deputy)?;
-                let state = lock(&deputy.state);
+                let mut state = lock(&deputy.state);
+                let used = Use {
+                    jobs: state.working_jobs().count() as u32,
+                    cores: state.ready.as_ref().map_or(1, |ready| ready.cores),
+                };
                 let shared_memory = state.shared_memory.filter(|_| state.has_processes());
                 drop(state);
-                local::send(&socket, &View::own(shared_memory), &[])?
+                local::send(&socket, &(View::own(shared_memory), used), &[])?
             }
             (Request::Describe, _) => return local::send(&socket, &describe(deputy), &[]),
             (Request::End, _) => {
@@ -73,8 +78,15 @@ pub(super) fn serve(deputy: &Arc<Deputy>, socket: UnixStream) -> io::Result<()> 
                 drop(deputy.wait(|_| false));
                 return Ok(());
             }
-            (Request::Run { spec, linger }, files) => {
-                return run(deputy, &socket, spec, linger, files);
+            (
+                Request::Run {
+                    spec,
+                    linger,
+                    jobs_max,
+                },
+                files,
+            ) => {
+                return run(deputy, &socket, spec, (linger, jobs_max), files);
             }
         }
     }
@@ -129,14 +141,15 @@ fn run(
     deputy: &Arc<Deputy>,
     client: &UnixStream,
     mut spec: Box<Spec>,
-    linger: Duration,
+    terms: (Option<Duration>, u32),
     files: Vec<OwnedFd>,
 ) -> io::Result<()> {
     let before = Usage::of(deputy);
-    let history = deputy
-        .setup
-        .confined
-        .is_none()
+    let (work, is_task) = (spec.work, spec.work == Work::Task);
+    if work == Work::Keeper {
+        lock(&deputy.state).accounted = before;
+    }
+    let history = (deputy.setup.confined.is_none() && !is_task)
         .then(|| History::of(&spec))
         .flatten();
     spec.host.clone_from(&deputy.setup.host);
@@ -145,23 +158,26 @@ fn run(
         spec.environment.push(("TMPDIR".into(), directory.into()));
     }
     let directory = PathBuf::from(&spec.directory);
-    let Some((id, streams)) = start(deputy, client, spec, linger, files)? else {
+    let Some((id, streams)) = start(deputy, client, spec, terms, files)? else {
         return Ok(());
     };
-    // Without the thread the job asks for each tree that it enters.
-    let _ = deputy.start("check", move |deputy| super::watcher::check(deputy, id));
+    if !is_task {
+        // Without the thread the job asks for each tree that it enters.
+        let _ = deputy.start("check", move |deputy| super::watcher::check(deputy, id));
+    }
     history.iter().for_each(|history| history.replay(deputy));
-    let told = Running::new(deputy, client, id, streams, before).conclude(&directory);
+    let told = Running::new(deputy, client, (id, work), streams, before).conclude(&directory);
     history.iter().for_each(|history| history.record(deputy));
     told
 }
 
-/// Sends the job to the host, behind all that has changed at home. `None`: the container is ending.
+/// Sends the job to the host, behind all that has changed at home. `None`: the container is ending, or has more
+/// than `jobs_max` jobs.
 fn start(
     deputy: &Arc<Deputy>,
     client: &UnixStream,
     spec: Box<Spec>,
-    linger: Duration,
+    (linger, jobs_max): (Option<Duration>, u32),
     mut files: Vec<OwnedFd>,
 ) -> io::Result<Option<(JobId, Vec<Arc<Stream>>)>> {
     let of_path = spec
@@ -173,9 +189,11 @@ fn start(
         .chain(spec.temporary_directories())
         .chain([view::SHARED_MEMORY.into()]);
     let likely = Vec::from_iter(likely.filter(|directory| directory.is_absolute()));
-    super::network::announce_addresses(deputy);
+    let work = spec.work;
+    if work != Work::Task {
+        super::network::announce_addresses(deputy);
+    }
     let channels = Vec::from_iter(spec.streams());
-    let is_about_saved = spec.work != Work::Command;
     let shared_memory = (files.len() > channels.len())
         .then(|| files.pop())
         .flatten()
@@ -186,13 +204,18 @@ fn start(
         .filter(|_| deputy.setup.confined.is_none());
     let (directory, umask) = (PathBuf::from(&spec.directory), spec.umask);
     let validate = |mirror: &mut Mirror| {
+        // Its keeper has checked all files, and home has been watching them since.
+        if work == Work::Task {
+            mirror.catch_up_fully();
+            return mirror.list_along_locally(&directory);
+        }
         mirror.add_project(&directory, umask);
         shared_memory
             .into_iter()
             .for_each(|directory| mirror.set_shared_memory(directory.into()));
         mirror.validate(
             &directory,
-            is_about_saved || lock(&deputy.state).jobs.is_empty(),
+            work.is_about_saved() || lock(&deputy.state).jobs.is_empty(),
         );
         likely
             .iter()
@@ -202,7 +225,12 @@ fn start(
     // Under the mirror's lock, so that the host gets jobs in the order of their ids.
     deputy.with_mirror_then(validate, |()| {
         let mut state = lock(&deputy.state);
-        let Some(ready) = state.ready.clone().filter(|_| state.takes_jobs()) else {
+        let has_room = state.working_jobs().count() <= jobs_max as usize;
+        let Some(ready) = state
+            .ready
+            .clone()
+            .filter(|_| state.takes_jobs() && has_room)
+        else {
             return Ok(None);
         };
         let id = state.last_job + 1;
@@ -240,9 +268,15 @@ fn start(
                 .map(|index| StreamId::Inherited(id, index))
                 .zip(streams.iter().cloned()),
         );
-        state.jobs.insert(id, Job::default());
-        state.untold.clear();
-        (state.last_job, state.linger, state.shared_memory) = (id, linger, device);
+        state.jobs.insert(id, Job::new(work));
+        if work != Work::Task {
+            state.untold.clear();
+        }
+        if !matches!(work, Work::Task | Work::Keeper) {
+            state.last_command = id;
+        }
+        state.linger = linger.unwrap_or(state.linger);
+        (state.last_job, state.shared_memory) = (id, device);
         deputy.host.send(&ToHost::Start {
             job: id,
             spec,

@@ -27,7 +27,23 @@ pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, 
                 return deputy.lose(error.to_string());
             }
         };
-        for Batch { changes, reached } in batches {
+        for Batch {
+            changes,
+            reached,
+            actors,
+        } in batches
+        {
+            let mut state = lock(&deputy.state);
+            if state.has_restarts {
+                return;
+            }
+            for id in actors {
+                state
+                    .jobs
+                    .entry(id)
+                    .and_modify(|job| job.has_arrived = true);
+            }
+            drop(state);
             deputy.host.drain_to(4 * QUEUED_BYTES_MAX);
             let synced = changes.first().and_then(Change::synced).map(|id| {
                 let file = deputy.with_mirror(|mirror| mirror.open_to_sync(id))?;

@@ -42,6 +42,18 @@ impl Deputy {
     }
 
     fn hear(self: &Arc<Self>, message: ToHome) -> Result<(), String> {
+        match &message {
+            ToHome::Request(_)
+            | ToHome::Fetch {
+                is_awaited: true, ..
+            } => lock(&self.state).round_trips += 1,
+            ToHome::Ask(
+                _,
+                Question::Connect { .. } | Question::OpenFifo { .. } | Question::Bind(..),
+            )
+            | ToHome::Network(_) => lock(&self.state).note_arrival(),
+            _ => {}
+        }
         match message {
             ToHome::Ready {
                 now,
@@ -131,6 +143,7 @@ impl Deputy {
 
     fn pass_on(&self, id: StreamId, flow: Flow) -> Result<(), String> {
         let mut state = lock(&self.state);
+        state.note_flow(id, &flow, true);
         if let Flow::Data { bytes, .. } = &flow {
             state.unchecked_bytes += bytes.len() + stream::STEP_BYTES;
         }

@@ -12,8 +12,9 @@ use nix::time::ClockId;
 use node::api::job::shown;
 use sys::thread::lock;
 
-use super::{Deputy, State};
+use super::{Deputy, Job, State};
 use crate::deputy::mirror::Mirror;
+use crate::shared::job::Work;
 use crate::shared::requests::{Outcome, Reply};
 use crate::shared::stream::Stream;
 use crate::shared::wire::{Ending, JobId, Progress};
@@ -25,8 +26,11 @@ pub(super) struct Running<'a> {
     deputy: &'a Arc<Deputy>,
     client: &'a UnixStream,
     id: JobId,
+    work: Work,
     streams: Vec<Arc<Stream>>,
     before: Usage,
+    /// Whether the client has been told that its task cannot start again.
+    knows_arrival: bool,
     /// Whether the client has been told that the host is silent.
     knows_silence: bool,
     /// The request for approval that the client has been told.
@@ -36,7 +40,9 @@ pub(super) struct Running<'a> {
 const UNPASSED: &str = "a message between the job and a process on this machine has lost its descriptors: only pipes, \
     terminals, connections, and files that are open in one direction can cross; run both programs on one side";
 /// What the deputy has used since its start.
+#[derive(Clone, Copy, Default)]
 pub(super) struct Usage {
+    round_trips: u64,
     sent_bytes: u64,
     received_bytes: u64,
     cpu: Duration,
@@ -45,7 +51,9 @@ pub(super) struct Usage {
 
 impl Usage {
     pub(super) fn of(deputy: &Deputy) -> Usage {
+        let round_trips = lock(&deputy.state).round_trips;
         Usage {
+            round_trips,
             sent_bytes: deputy.traffic.sent_bytes(),
             received_bytes: deputy.traffic.received_bytes(),
             cpu: sys::process::cpu_time(std::process::id().cast_signed()),
@@ -58,7 +66,7 @@ impl<'a> Running<'a> {
     pub(super) fn new(
         deputy: &'a Arc<Deputy>,
         client: &'a UnixStream,
-        id: JobId,
+        (id, work): (JobId, Work),
         streams: Vec<Arc<Stream>>,
         before: Usage,
     ) -> Running<'a> {
@@ -66,8 +74,10 @@ impl<'a> Running<'a> {
             deputy,
             client,
             id,
+            work,
             streams,
             before,
+            knows_arrival: false,
             knows_silence: false,
             approval: None,
         }
@@ -83,14 +93,21 @@ impl<'a> Running<'a> {
     fn wait(&mut self, is_ready: impl Fn(&State) -> bool) -> Option<MutexGuard<'a, State>> {
         let (deputy, mut shown) = (self.deputy, Progress::default());
         loop {
-            let state = deputy.wait_within(PROGRESS_EVERY, &is_ready);
+            let mut state = deputy.wait_within(PROGRESS_EVERY, &is_ready);
             if is_ready(&state) || state.lost.is_some() {
                 return is_ready(&state).then_some(state);
             }
             let (progress, silence, is_alone) =
                 (state.progress, state.silence, state.jobs.len() == 1);
-            let approval = state.approval.clone();
+            let (approval, is_expendable) = (state.approval.clone(), state.is_expendable());
             drop(state);
+            if self.work == Work::Task {
+                self.tell_arrival(|job| job.has_arrived || job.has_closed);
+                if silence.is_some() && is_expendable {
+                    deputy.lose("it is silent".to_owned());
+                    return None;
+                }
+            }
             if let Some(line) = approval.filter(|line| self.approval.as_ref() != Some(line)) {
                 self.approval = Some(line.clone());
                 self.tell(&Reply::Approval(line));
@@ -121,6 +138,17 @@ impl<'a> Running<'a> {
         }
     }
 
+    /// Tells the client of a task once that it `has_arrived`. Otherwise it may start again if the host is lost.
+    fn tell_arrival(&mut self, has_arrived: impl Fn(&Job) -> bool) {
+        let mut state = lock(&self.deputy.state);
+        let is_bound = self.knows_arrival || state.jobs.get(&self.id).is_none_or(has_arrived);
+        state.has_restarts |= !is_bound && state.lost.is_some();
+        drop(state);
+        if is_bound && !std::mem::replace(&mut self.knows_arrival, true) {
+            self.tell(&Reply::Arrived);
+        }
+    }
+
     fn is_given_up(&self) -> bool {
         let end = [Some((self.client.as_fd(), PollFlags::POLLIN))];
         !threads::poll(end, Some(Duration::ZERO))[0].is_empty()
@@ -143,6 +171,9 @@ impl<'a> Running<'a> {
             }
             None => self.report_loss(),
         };
+        if self.work == Work::Task && !matches!(reply, Reply::Lost(_)) {
+            self.tell_arrival(|job| job.has_arrived);
+        }
         if self.knows_silence && !matches!(reply, Reply::Lost(_)) {
             self.tell(&Reply::Back);
         }
@@ -206,8 +237,13 @@ impl<'a> Running<'a> {
             .iter()
             .filter_map(|stream| stream.finish().err());
         problems.extend(failures.map(|error| format!("cannot write the job's output: {error}")));
-        let after = Usage::of(deputy);
-        let mut remarks = deputy.servers.take_remarks(ending.exit.cpu);
+        let (after, mut misses) = (Usage::of(deputy), ending.misses);
+        if self.work == Work::Task {
+            // So the figures of all tasks add up to those of the container.
+            self.before = std::mem::replace(&mut lock(&deputy.state).accounted, after);
+            misses = after.round_trips.saturating_sub(self.before.round_trips);
+        }
+        let mut remarks = deputy.servers.take_remarks(ending.exit.cpu());
         remarks.extend(
             std::mem::take(&mut lock(&deputy.state).has_unpassed).then(|| UNPASSED.to_owned()),
         );
@@ -222,24 +258,36 @@ impl<'a> Running<'a> {
             problems,
             hints,
             waited: ending.waited,
-            misses: ending.misses,
+            misses,
             locked: ending.locked,
             draining,
-            sent_bytes: after.sent_bytes - self.before.sent_bytes,
-            received_bytes: after.received_bytes - self.before.received_bytes,
-            deputy_locked: after.locked - self.before.locked,
+            sent_bytes: after.sent_bytes.saturating_sub(self.before.sent_bytes),
+            received_bytes: after
+                .received_bytes
+                .saturating_sub(self.before.received_bytes),
+            deputy_locked: after.locked.saturating_sub(self.before.locked),
             deputy_cpu: after.cpu.saturating_sub(self.before.cpu),
         })
     }
 
-    fn report_loss(&self) -> Reply {
+    fn report_loss(&mut self) -> Reply {
         let (deputy, host) = (self.deputy, &self.deputy.setup.host);
-        let Some(why) = lock(&deputy.state).lost.clone() else {
+        let lost = lock(&deputy.state).lost.clone();
+        if self.work == Work::Task {
+            let is_running = lost.is_none() || lock(&deputy.state).is_ending;
+            self.tell_arrival(|job| job.has_arrived || is_running);
+        }
+        let Some(why) = lost else {
             let line = format!(
                 "other jobs wait for {host}: this job is killed when that is back, and its changes arrive then"
             );
             return Reply::Lost(vec![line]);
         };
+        if self.work == Work::Keeper {
+            return Reply::Lost(vec![format!(
+                "{host} is lost ({why}): its tasks start again here, unless a part of them has arrived"
+            )]);
+        }
         self.streams.iter().for_each(|stream| _ = stream.finish());
         let mut mirror = lock(&deputy.mirror);
         mirror.drop_locks();

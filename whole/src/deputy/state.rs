@@ -9,10 +9,11 @@ use protocol::contact::REPORTED_AFTER;
 use replica::Seq;
 
 use super::fifos;
+use crate::shared::job::Work;
 use crate::shared::requests::Started;
 use crate::shared::sockets::Addresses;
 use crate::shared::stream::Stream;
-use crate::shared::wire::{self, Ending, JobId, Process, Progress, StreamId};
+use crate::shared::wire::{self, Closing, Ending, Flow, JobId, Process, Progress, StreamId};
 
 /// Most problems that wait for a job to tell them.
 const PROBLEMS_MAX: usize = 40;
@@ -51,6 +52,14 @@ pub(super) struct State {
     pub(super) histories: HashMap<[u8; 32], usize>,
     /// The checks of trees that the host has asked for.
     pub(super) awaited_checks: u64,
+    /// The last job that is no part of a job at home.
+    pub(super) last_command: JobId,
+    /// Whether a task has started again at home, so that no further change of the container may be made.
+    pub(super) has_restarts: bool,
+    /// The requests that calls have waited for.
+    pub(super) round_trips: u64,
+    /// What the deputy had used when the last task ended.
+    pub(super) accounted: super::running::Usage,
     pub(super) last_job: JobId,
     /// The device of that job's `/dev/shm`.
     pub(super) shared_memory: Option<u64>,
@@ -75,13 +84,67 @@ pub(super) struct State {
     pub(super) lost: Option<String>,
 }
 
-#[derive(Default)]
 pub(super) struct Job {
+    pub(super) work: Work,
+    /// Whether home has got a change, output or a connection of it, or has given it input.
+    pub(super) has_arrived: bool,
+    /// Whether it has closed one of its streams.
+    pub(super) has_closed: bool,
     pub(super) ending: Option<Result<Ending, String>>,
     pub(super) problems: Vec<String>,
 }
 
+impl Job {
+    pub(super) fn new(work: Work) -> Job {
+        Job {
+            work,
+            has_arrived: false,
+            has_closed: false,
+            ending: None,
+            problems: Vec::new(),
+        }
+    }
+}
+
 impl State {
+    /// Returns the jobs that the user or a build waits for.
+    pub(super) fn working_jobs(&mut self) -> impl Iterator<Item = &mut Job> {
+        self.jobs
+            .values_mut()
+            .filter(|job| job.work != Work::Keeper)
+    }
+
+    /// Records that some process of the container has acted on home.
+    pub(super) fn note_arrival(&mut self) {
+        self.working_jobs().for_each(|job| job.has_arrived = true);
+    }
+
+    /// Records a step of a stream that a job has inherited, and that `comes_home` or else goes to the host.
+    pub(super) fn note_flow(&mut self, id: StreamId, flow: &Flow, comes_home: bool) {
+        // mosexec hears the console itself.
+        if let StreamId::Inherited(job, 1..) = id
+            && let Some(job) = self.jobs.get_mut(&job)
+        {
+            match flow {
+                Flow::Data { is_peeked, .. } => job.has_arrived |= !is_peeked,
+                Flow::Credit(_)
+                | Flow::End {
+                    how: Closing::Shutdown,
+                    ..
+                } => job.has_arrived |= comes_home,
+                _ => job.has_closed |= comes_home,
+            }
+        }
+    }
+
+    /// Whether all that runs in the container could start again at home.
+    pub(super) fn is_expendable(&mut self) -> bool {
+        self.idle.0 >= self.last_command
+            && self
+                .working_jobs()
+                .all(|job| job.work == Work::Task && !job.has_arrived)
+    }
+
     pub(super) fn has_processes(&self) -> bool {
         self.idle.0 < self.last_job
     }
@@ -101,10 +164,11 @@ impl State {
 
     /// Has all jobs tell these problems, or else the next one.
     pub(super) fn add_problems(&mut self, problems: &[String]) {
-        if self.jobs.is_empty() {
+        if self.working_jobs().next().is_none() {
             self.leave_untold(problems);
         }
-        (self.jobs.values_mut()).for_each(|job| add_some(&mut job.problems, problems));
+        self.working_jobs()
+            .for_each(|job| add_some(&mut job.problems, problems));
     }
 
     pub(super) fn leave_untold(&mut self, problems: &[String]) {

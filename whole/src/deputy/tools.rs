@@ -21,7 +21,7 @@ use crate::shared::wire::{Process, ToHost};
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 const LIST_WITHIN: Duration = Duration::from_secs(2);
 /// Why a process does not move, and the word for that.
-const WHY: &str = "its job runs there as a whole (--whole)";
+const WHY: &str = "its job or task runs there as a whole (--whole, --tasks)";
 const WHY_WORD: &str = "whole";
 
 pub(super) fn serve(deputy: &Arc<Deputy>) {
@@ -68,7 +68,7 @@ fn talk(deputy: &Deputy, tool: &UnixStream) -> anyhow::Result<()> {
             }
             Ok(Reply::Revoked)
         }
-        Request::Checkpoint { .. } | Request::Dump { .. } => {
+        Request::Checkpoint { .. } | Request::Dump { .. } | Request::Task(_) => {
             Err("a job under --whole has neither checkpoints nor recordings")
         }
     };

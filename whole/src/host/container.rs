@@ -3,6 +3,7 @@
 pub(super) mod command;
 pub(super) mod fetch;
 pub(super) mod init;
+mod keeping;
 pub(super) mod leader;
 pub(super) mod mounts;
 pub(super) mod pty;

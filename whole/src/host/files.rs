@@ -1,6 +1,7 @@
 //! The replica as all threads share it. No I/O happens under its lock, and no thread waits for home: a call that needs
 //! home is parked.
 
+mod actors;
 mod barriers;
 pub(super) mod checks;
 pub(super) mod chunks;
@@ -60,6 +61,7 @@ pub(super) struct Files {
     pub(super) mappings: Mappings,
     pub(super) stale: Stale,
     pub(super) watchers: Watchers,
+    pub(super) actors: actors::Actors,
     pub(super) fifos: OnceLock<Fifos>,
     /// `None`: `/dev/shm` is a directory as any other, or is the container's own.
     pub(super) shared_memory: Mutex<Option<Layers>>,
@@ -138,6 +140,7 @@ impl Files {
             mappings: Mappings::default(),
             stale: Stale::default(),
             watchers: Watchers::default(),
+            actors: actors::Actors::default(),
             fifos: OnceLock::new(),
             shared_memory: Mutex::default(),
             waits: Mutex::default(),

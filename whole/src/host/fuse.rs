@@ -123,9 +123,11 @@ impl Server {
 
     fn change(
         &self,
+        (request, file): (&Request, Option<NodeId>),
         reply: ReplyEmpty,
         mut call: impl FnMut(&mut Replica, Time) -> Result<(), Refusal> + Send + 'static,
     ) {
+        self.files.actors.note(request.pid(), file);
         self.files.make_room(0);
         self.files.serve(
             move |replica| call(replica, clock::now()),
@@ -235,6 +237,7 @@ impl fuser::Filesystem for Server {
         {
             return self.attr(reply, move |replica| replica.examine(id));
         }
+        self.files.actors.note(request.pid(), Some(id));
         self.files.make_room(0);
         self.attr(reply, move |replica| {
             let now = clock::now();
@@ -443,7 +446,7 @@ impl fuser::Filesystem for Server {
 
     fn write(
         &self,
-        _: &Request,
+        request: &Request,
         ino: INodeNo,
         _: FileHandle,
         offset: u64,
@@ -453,12 +456,13 @@ impl fuser::Filesystem for Server {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        self.files.actors.note(request.pid(), Some(self.node(ino)));
         self.take_write(self.node(ino), offset, data, (how, flags), reply);
     }
 
     fn fallocate(
         &self,
-        _: &Request,
+        request: &Request,
         ino: INodeNo,
         _: FileHandle,
         offset: u64,
@@ -467,7 +471,7 @@ impl fuser::Filesystem for Server {
         reply: ReplyEmpty,
     ) {
         let (id, end) = (self.node(ino), offset.saturating_add(length));
-        self.change(reply, move |replica, now| {
+        self.change((request, Some(id)), reply, move |replica, now| {
             replica.allocate(id, offset..end, mode, now)
         });
     }
@@ -570,7 +574,7 @@ impl fuser::Filesystem for Server {
 
     fn setxattr(
         &self,
-        _: &Request,
+        request: &Request,
         ino: INodeNo,
         name: &OsStr,
         value: &[u8],
@@ -579,14 +583,14 @@ impl fuser::Filesystem for Server {
         reply: ReplyEmpty,
     ) {
         let (id, name, value) = (self.node(ino), name.to_owned(), value.to_vec());
-        self.change(reply, move |replica, now| {
+        self.change((request, Some(id)), reply, move |replica, now| {
             replica.set_xattr(id, name.as_bytes(), Some(&value), flags, now)
         });
     }
 
-    fn removexattr(&self, _: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (id, name) = (self.node(ino), name.to_owned());
-        self.change(reply, move |replica, now| {
+        self.change((request, Some(id)), reply, move |replica, now| {
             replica.set_xattr(id, name.as_bytes(), None, 0, now)
         });
     }

@@ -283,6 +283,7 @@ impl Jobs {
             .with(|state| (state.jobs == 0).then(|| state.replica.adopt()))
             .is_some();
         self.services.saver.note_job(spec, is_lone);
+        self.files.actors.begin(job, spec);
         self.invalidate();
         // A daemon of an earlier job may work for this one.
         if self
@@ -334,7 +335,7 @@ impl Jobs {
             .with(|state| (state.jobs, state.is_busy) = (state.jobs + 1, true));
         self.files.upload_due.notify_one();
         let watch = move || {
-            let report = follow(&services, &socket, spec, of_job);
+            let report = follow(&services, (job, &socket), spec, of_job);
             conclude(&services, job, report, &streams, &costs);
         };
         let watcher = threads::spawn_joinable("job", watch)
@@ -349,14 +350,19 @@ impl Jobs {
 /// Gives a leader its job, and waits for the end. Returns that, and the files that the job was writing if it has been killed.
 fn follow(
     services: &Services,
-    leader: &UnixStream,
+    (job, leader): (JobId, &UnixStream),
     spec: Spec,
     streams: Vec<OwnedFd>,
 ) -> (Result<Exit, String>, Vec<NodeId>) {
     let (keeper, saver, work) = (&services.keeper, &services.saver, spec.work);
-    let mut saved = saver.shelf.take(Purpose::Cleanup);
+    // A task's keeper has cleaned up.
+    let mut saved = if work == Work::Task {
+        Vec::new()
+    } else {
+        saver.shelf.take(Purpose::Cleanup)
+    };
     let mut are_more_to_come = false;
-    if work != Work::Command {
+    if work.is_about_saved() {
         are_more_to_come = services.siblings.check(leader);
         saver.save();
         saved.extend(saver.shelf.take(Purpose::Cleanup));
@@ -372,6 +378,7 @@ fn follow(
     let mut incomplete = Vec::new();
     let exit = loop {
         match local::receive(leader) {
+            Ok((Report::Leads(session), _)) => services.files.actors.lead(job, session),
             Ok((Report::Abandoned(group), _)) => {
                 services.processes.await_stop(group);
                 incomplete = keeper.being_written(Some(group));
@@ -390,9 +397,9 @@ fn follow(
         }
     };
     keeper.date_back(&incomplete);
-    if work != Work::Command || !saved.is_empty() {
+    if work.is_about_saved() || !saved.is_empty() {
         services.files.await_home(|replica| replica.barrier());
-        let is_done = |exit: &Exit| work == Work::Command || fetch::is_done(exit.status);
+        let is_done = |exit: &Exit| !work.is_about_saved() || fetch::is_done(exit.status);
         saver.retire(saved, exit.as_ref().is_ok_and(is_done));
     }
     (exit, incomplete)
@@ -426,5 +433,6 @@ fn conclude(
         locked: held.max().unwrap_or_default(),
         incomplete,
     });
+    files.actors.end(job);
     files.home.send(&ToHome::Ended(job, ending));
 }

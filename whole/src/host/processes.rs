@@ -26,7 +26,7 @@ const MAPPINGS_WITHIN: Duration = Duration::from_secs(1);
 /// How long a stop is waited for. A call that waits for a silent home puts it off.
 const STOPS_WITHIN: Duration = Duration::from_secs(2);
 
-pub(super) struct Processes {
+pub(crate) struct Processes {
     proc: File,
     files: Arc<Files>,
     /// Whether a thread has been reading mappings for too long.
@@ -100,6 +100,20 @@ impl Processes {
     /// Whether a process or a thread has this id.
     pub(super) fn has(&self, pid: i32) -> bool {
         rustix::fs::statat(&self.proc, pid.to_string(), AtFlags::empty()).is_ok()
+    }
+
+    /// Returns the session of a thread, which may be waiting for the replica.
+    pub(super) fn session(&self, thread: u32) -> Option<i32> {
+        let status = proc_text::read(format!(
+            "/proc/self/fd/{}/{thread}/status",
+            self.proc.as_raw_fd()
+        ))
+        .ok()?;
+        proc_text::status_field(&status, "NSsid:")?
+            .split_whitespace()
+            .next()?
+            .parse()
+            .ok()
     }
 
     /// Returns the directories of one process `group`, or of all.

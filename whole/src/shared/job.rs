@@ -30,6 +30,17 @@ pub enum Work {
     Fetch,
     /// It drops those.
     Discard,
+    /// It executes its [file](Spec::file), as a part of a job at home.
+    Task,
+    /// It holds the container open for such parts: see [`Role::Keeper`](node::api::task::Role::Keeper).
+    Keeper,
+}
+
+impl Work {
+    /// Whether it is about the changes that did not reach home.
+    pub(crate) fn is_about_saved(self) -> bool {
+        matches!(self, Work::Fetch | Work::Discard)
+    }
 }
 
 /// All that the command inherits.
@@ -40,6 +51,8 @@ pub struct Spec {
     pub host: String,
     pub is_confined: bool,
     pub command: Vec<OsString>,
+    /// What a task executes. The first word of its command may be anything.
+    pub file: Option<OsString>,
     pub environment: Vec<(OsString, OsString)>,
     pub directory: OsString,
     pub umask: u32,
@@ -106,6 +119,8 @@ pub enum Source {
     },
     /// Its bytes are relayed.
     Stream(Channel),
+    /// It is both ends of a new jobserver with so many tokens.
+    Tokens(u32),
 }
 
 /// The kinds of relayed streams.
@@ -140,8 +155,19 @@ pub struct Terminal {
 pub struct Exit {
     /// As of waitpid(2).
     pub status: i32,
-    /// Of the processes that have been waited for.
-    pub cpu: Duration,
+    /// The words of the `struct rusage` of the processes that have been waited for.
+    pub usage: [u64; 18],
     /// The offset of each file that is opened again by its path.
     pub offsets: Vec<Option<u64>>,
+}
+
+impl Exit {
+    /// Returns their user and system time.
+    pub(crate) fn cpu(&self) -> Duration {
+        let time = |at: usize| {
+            Duration::from_secs(self.usage[at])
+                .saturating_add(Duration::from_micros(self.usage[at + 1]))
+        };
+        time(0).saturating_add(time(2))
+    }
 }

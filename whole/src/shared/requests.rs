@@ -25,10 +25,23 @@ pub(crate) enum Request {
     Describe,
     /// The deputy closes the connection when the container has ended.
     End,
-    /// The answer is the deputy's [`View`](crate::shared::view::View), and another request may follow.
+    /// The answer is the deputy's [`View`](crate::shared::view::View) with its [`Use`], and another request may follow.
     View,
-    /// Comes with the files of the job's [streams](Spec::streams). [`Reply`]s follow.
-    Run { spec: Box<Spec>, linger: Duration },
+    /// Comes with the files of the job's [streams](Spec::streams). [`Reply`]s follow, unless the container has more
+    /// than `jobs_max` jobs by now. Without a time to `linger` it keeps the last one.
+    Run {
+        spec: Box<Spec>,
+        linger: Option<Duration>,
+        jobs_max: u32,
+    },
+}
+
+/// How busy a container is.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Use {
+    /// Its jobs and tasks.
+    pub(crate) jobs: u32,
+    pub(crate) cores: u32,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -45,6 +58,8 @@ pub(crate) enum Reply {
     Approval(String),
     /// It is heard again.
     Back,
+    /// Something of a task has reached home, so it cannot start again.
+    Arrived,
     Ended(Box<Outcome>),
     /// The command could not be started.
     Failed(String),

@@ -244,4 +244,6 @@ pub struct Process {
 pub struct Batch {
     pub changes: Vec<Change>,
     pub reached: Seq,
+    /// The tasks whose first change may be among them.
+    pub actors: Vec<JobId>,
 }

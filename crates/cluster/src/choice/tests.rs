@@ -90,6 +90,7 @@ fn decide(change: impl FnOnce(&mut Case)) -> (NodeId, Why) {
         threads,
         here,
         barred: &case.barred,
+        inputs: None,
         taken: none,
         pool: none,
     };

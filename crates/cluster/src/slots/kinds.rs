@@ -14,7 +14,7 @@ pub(super) enum Expected {
     Unknown,
     /// It is short, sleeps, or starts others.
     Helper,
-    /// It needs a core, but mostly for system calls, so it needs one of home.
+    /// It needs a core of home: it mostly makes system calls, or cannot be a task.
     MakesCalls(Usage),
     Computes(Usage),
 }
@@ -28,6 +28,8 @@ struct Kind {
     failed_probe: Option<Usage>,
     /// The last living process that was seen to compute.
     witness: Option<Pid>,
+    /// Whether a run has shown that it cannot be a task.
+    is_kept: bool,
 }
 
 impl Kind {
@@ -76,15 +78,23 @@ impl Kinds {
         [self.programs.entry(program).or_default(), of_executable]
     }
 
-    pub(super) fn remember(&mut self, entries: &[Entry]) {
+    /// Takes in what earlier jobs have learned. Home's figures `are_exact` for tasks, which forward no calls.
+    pub(super) fn remember(&mut self, entries: &[Entry], are_exact: bool) {
         for entry in entries.iter().take(PROGRAMS_MAX / 2) {
             let kind = self.programs.entry(entry.program()).or_default();
-            kind.record.get_or_insert_with(|| entry.record());
+            kind.record
+                .get_or_insert_with(|| entry.record())
+                .typical
+                .is_measured |= are_exact;
         }
     }
 
     pub(super) fn take_lessons(&mut self) -> Vec<Entry> {
-        let entry = |program| Some(Entry::new(program, &self.programs.get(&program)?.record?));
+        let entry = |program| match self.programs.get(&program)? {
+            // The next job finds out again why.
+            Kind { is_kept: true, .. } => Some(Entry::new(program, &Record::default())),
+            kind => Some(Entry::new(program, &kind.record?)),
+        };
         take(&mut self.lessons)
             .into_iter()
             .filter_map(entry)
@@ -99,11 +109,29 @@ impl Kinds {
         self.lessons.extend(is_lesson.then_some(program));
     }
 
-    /// Adds the run of a fork, which says nothing about the executable's programs.
-    pub(super) fn add_fork(&mut self, program: Program, run: Run, is_lesson: bool) {
+    /// Adds a run that says nothing about the executable's other programs: that of a fork, or of a whole task.
+    pub(super) fn add_special(&mut self, program: Program, run: Run, is_lesson: bool) {
         let [similar, _] = self.of(program);
         similar.record.get_or_insert_default().add(run);
         self.lessons.extend(is_lesson.then_some(program));
+    }
+
+    /// Adds a `run` of a program without its children, for the executable's programs that have not run yet.
+    pub(super) fn add_to_executable(&mut self, program: Program, run: Run) {
+        let [_, any] = self.of(program);
+        any.record.get_or_insert_default().add(run);
+    }
+
+    /// Records that `program` cannot be a task, and forgets what its children have used.
+    pub(super) fn keep(&mut self, program: Program) {
+        let [similar, _] = self.of(program);
+        if !std::mem::replace(&mut similar.is_kept, true) && similar.record.take().is_some() {
+            self.lessons.insert(program);
+        }
+    }
+
+    pub(super) fn is_kept(&self, program: Program) -> bool {
+        self.programs.get(&program).is_some_and(|kind| kind.is_kept)
     }
 
     pub(super) fn add_failed_probe(&mut self, program: Program, usage: Usage) {
@@ -116,7 +144,8 @@ impl Kinds {
         let kinds = self.of(program);
         // Among short runs, one may be a little longer by chance.
         if !kinds[0].has_run() || cpu >= STARTED_SECONDS {
-            kinds.into_iter().for_each(|kind| kind.witness = Some(pid));
+            let told = if kinds[0].is_kept { 1 } else { 2 };
+            (kinds.into_iter().take(told)).for_each(|kind| kind.witness = Some(pid));
         }
     }
 
@@ -146,6 +175,7 @@ impl Kinds {
             Some(usage) if usage.may_compute() => Expected::MakesCalls(usage),
             Some(_) => Expected::Helper,
             // Short runs say nothing about other arguments: compilers are first asked for their version.
+            None if similar.is_some_and(|it| it.is_kept) => Expected::Unknown,
             None => (self.executables.get(&program.executable()))
                 .filter(|_| may_guess)
                 .and_then(|any| any.computing(usage_of))

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::Pid;
 use super::demand::Demand;
+use super::tasks::Task;
 use crate::backoff::Backoff;
 use crate::distance::{self, Route};
 use crate::explanation::Why;
@@ -66,6 +67,8 @@ pub(super) struct Process {
     pub(super) obstacle: Option<Why>,
     /// Nodes that lack what it needs.
     pub(super) unfit: Vec<NodeId>,
+    /// What it has as a [task](super::tasks).
+    pub(super) task: Task,
     /// Whether it shares memory with a [tied pool](super::tied_pools).
     pub(super) is_tied: bool,
     /// Share of its memory that compression spares; `None`: it has not been examined.

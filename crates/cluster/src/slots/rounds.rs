@@ -143,6 +143,7 @@ impl Slots {
             threads: process.threads(),
             here: process.place(),
             barred: &process.unfit,
+            inputs: None,
             taken: &taken,
             pool: &Counts::default(),
         };
@@ -160,7 +161,7 @@ impl Slots {
     pub(super) fn nature(&self, process: &Process, outlook: &Usage) -> Nature {
         let is_helper = || {
             matches!(
-                self.expect(process.program),
+                self.expect(process),
                 Expected::Helper | Expected::MakesCalls(_)
             )
         };
@@ -262,6 +263,7 @@ impl Slots {
                 threads,
                 here,
                 barred: &[&process.unfit[..], barred].concat(),
+                inputs: None,
                 taken: &taken,
                 pool: &workers,
             };

@@ -61,6 +61,7 @@ impl Slots {
             threads: 1.0,
             here: self.nodes.home,
             barred: &[],
+            inputs: None,
             taken: &Counts::default(),
             pool: &Counts::default(),
         };
@@ -87,6 +88,9 @@ impl Slots {
         let node = prescribed.map_or(self.nodes.home, |(node, _)| node);
         let process = Process::executing(program, node, self.remove(pid, false));
         self.processes.insert(pid, process);
+        if birth.drives {
+            self.keep_at_home(pid);
+        }
         if self.is_worker(program.forked()) {
             self.foreseen.insert(program.executable());
         }
@@ -141,7 +145,7 @@ impl Slots {
         for pid in take(&mut self.waiting) {
             let program = self.processes[&pid].program;
             let may_wait = || may_wait(pid);
-            let start = match self.expect(program) {
+            let start = match self.expect(&self.processes[&pid]) {
                 Expected::Helper => Some(self.choose_without_slot(Nature::Helper, now)),
                 Expected::Unknown => Some(self.choose_without_slot(Nature::Unknown, now))
                     .filter(|it| it.why != Why::Unknown || self.may_probe(program.executable())),
@@ -199,6 +203,7 @@ impl Slots {
             threads: 1.0,
             here: self.nodes.home,
             barred: &[],
+            inputs: None,
             taken,
             pool,
         }
@@ -266,7 +271,13 @@ impl Slots {
         if pass.awaiting_hosts >= EXAMINED_MAX {
             return None;
         }
-        let decision = self.choose_slot(pid, usage, pass, now);
+        let mut decision = self.choose_slot(pid, usage, pass, now);
+        let executable = self.processes[&pid].program.executable();
+        if self.takes_home_meanwhile(&pass.held)
+            && !self.prepare(decision.node, executable, now, steps)
+        {
+            (decision.node, decision.why) = (self.nodes.home, Why::HomeIdle);
+        }
         let node = decision.node;
         if node == self.nodes.home {
             if pass.held.on(node) >= self.nodes.cores(node) {
@@ -278,7 +289,7 @@ impl Slots {
         } else {
             pass.taken
                 .add(node, self.share_of_core(&usage, node, &pass.taken));
-            if !self.prepare(node, self.processes[&pid].program.executable(), now, steps) {
+            if !self.prepare(node, executable, now, steps) {
                 self.objection = Why::Waits;
                 pass.awaiting_hosts += 1;
                 return None;
@@ -301,6 +312,8 @@ impl Slots {
         };
         let request = Request {
             executable: Some(program.executable()),
+            barred: &self.processes[&pid].unfit,
+            inputs: self.processes[&pid].task.inputs,
             ..self.request(Nature::Computes, usage, &pass.taken, pool)
         };
         let decision = choice::choose(&request, &self.nodes, now);

@@ -1,4 +1,5 @@
 mod rounds;
+mod tasks;
 
 use super::*;
 use crate::choice::Birth;

@@ -101,6 +101,8 @@ pub enum Request {
         /// Number of events, and of calls.
         last: usize,
     },
+    /// Take in the end of the task that the asking process stands for.
+    Task(super::task::End),
 }
 
 /// A job's answer.
@@ -121,6 +123,8 @@ pub enum Reply {
     Described(Description),
     /// To [`Request::Dump`]: lines of text.
     Dumped(Vec<String>),
+    /// To [`Request::Task`].
+    Noted,
 }
 
 /// Result of a request to move processes.

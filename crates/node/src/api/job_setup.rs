@@ -46,6 +46,8 @@ pub struct Setup {
     pub spares_home: bool,
     /// `None`: it does not have `--jobs`.
     pub jobs: Option<Jobs>,
+    /// `None`: it does not have `--tasks`.
+    pub tasks: Option<Tasks>,
     /// The user's wishes about where processes run.
     pub kept: Kept,
     /// The nodes that they may go to by themselves, besides home; `None`: all.
@@ -123,6 +125,13 @@ pub struct Jobs {
     pub number: Option<u32>,
     /// The tools of the user's configuration.
     pub tools: Vec<Tool>,
+}
+
+/// The option `--tasks`.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Tasks {
+    /// For how long its containers wait for the next job.
+    pub linger: std::time::Duration,
 }
 
 /// When a job is saved, and where.

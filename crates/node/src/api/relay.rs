@@ -78,6 +78,7 @@ fn pass_on(init: i32, user: u32, line: &str) -> anyhow::Result<Reply> {
     match &mut request {
         Request::List
         | Request::Dump { .. }
+        | Request::Task(_)
         | Request::Revoke { .. }
         | Request::Migrate { job: true, .. } => {}
         Request::Migrate { pid, .. }
@@ -108,6 +109,7 @@ fn pass_on(init: i32, user: u32, line: &str) -> anyhow::Result<Reply> {
         Reply::Saved
         | Reply::Revoked
         | Reply::Examined
+        | Reply::Noted
         | Reply::Described(_)
         | Reply::Dumped(_) => {}
     }

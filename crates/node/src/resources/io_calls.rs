@@ -1,6 +1,8 @@
 //! Estimates the traffic that a process at home would cause as a guest, from the kernel's counts: proc_pid_io(5) and
 //! proc_pid_stat(5).
 
+use std::os::unix::fs::FileTypeExt;
+
 use cluster::link::Traffic;
 use sys::proc_text::fdinfo::FdInfo;
 use sys::proc_text::stat::{Field, Stat};
@@ -36,6 +38,19 @@ pub fn at_home(pid: i32) -> Traffic {
         .map(of_thread)
         .fold(Traffic::default(), |sum, one| sum + one);
     counted + Traffic::of_round_trips(uncounted(&stat))
+}
+
+/// The same for a task. Its host answers all calls, and keeps the files that it reads.
+pub fn of_task(pid: i32) -> Traffic {
+    let io = sys::proc_text::read(format!("/proc/{pid}/task/{pid}/io")).unwrap_or_default();
+    let all = counted(&io, 0.0, false);
+    let input = std::fs::metadata(format!("/proc/{pid}/fd/0"));
+    let is_stream = input.is_ok_and(|it| it.file_type().is_fifo() || it.file_type().is_socket());
+    Traffic {
+        round_trips: 0.0,
+        outbound: if is_stream { all.outbound } else { 0.0 },
+        inbound: all.inbound,
+    }
 }
 
 /// Position of a descriptor that only reads.

@@ -24,7 +24,7 @@ const WORKER_VARIABLES: [(&str, &str); 3] = [
 
 /// Executes the command with these open `files`. Returns an exit code if that fails, or if the job is about `saved` changes.
 pub(crate) fn execute(mut spec: Spec, files: Vec<OwnedFd>, saved: &Saved) -> i32 {
-    if spec.work != Work::Command {
+    if spec.work.is_about_saved() {
         // Higher numbers may be those of the saved changes.
         let is_standard = |number: &i32| *number <= libc::STDERR_FILENO;
         (spec.files.iter_mut()).for_each(|file| file.numbers.retain(is_standard));
@@ -66,19 +66,21 @@ pub(crate) fn execute(mut spec: Spec, files: Vec<OwnedFd>, saved: &Saved) -> i32
     let _ = sys::priority::lower(spec.nice.clamp(0, 19) as u8);
     signal_sets::ignore(spec.ignored);
     signal_sets::block(spec.blocked);
-    if spec.work != Work::Command {
+    if spec.work.is_about_saved() {
         return fetch::run(saved, &spec.host, spec.work == Work::Fetch);
+    } else if spec.work == Work::Keeper {
+        return super::keeping::run();
     }
     let command = Vec::from_iter(
         spec.command
             .into_iter()
             .filter_map(|word| CString::new(word.into_vec()).ok()),
     );
-    let errno = nix::errno::Errno::from_raw(
-        sys::exec::replace(&command)
-            .raw_os_error()
-            .unwrap_or(libc::EINVAL),
-    );
+    let error = match &spec.file {
+        Some(file) => sys::exec::replace_by(file, &command),
+        None => sys::exec::replace(&command),
+    };
+    let errno = nix::errno::Errno::from_raw(error.raw_os_error().unwrap_or(libc::EINVAL));
     eprintln!(
         "mosexec: {}: {}",
         command

@@ -2,17 +2,16 @@
 //! [console](crate::shared::console), and reports how the command ends.
 
 use std::fs::File;
-use std::io::Seek;
-use std::os::fd::{AsFd, OwnedFd};
+use std::io::{Seek, Write};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use nix::poll::PollFlags;
-use nix::sys::resource::{UsageWho, getrusage};
-use nix::sys::time::TimeValLike;
 use nix::unistd::{Pid, getpgrp, setpgid, setsid};
+use node::api::job_setup::JOBS_MAX;
 use serde::{Deserialize, Serialize};
 use sys::process::{self, Side};
 use sys::signal_sets::{self, Pending};
@@ -20,8 +19,8 @@ use sys::signal_sets::{self, Pending};
 use super::command;
 use super::fetch::Saved;
 use super::pty::Pty;
-use crate::shared::console::{Console, FromLeader, ToLeader};
-use crate::shared::job::{Exit, Source, Spec};
+use crate::shared::console::{Console, FOR_PARENT, FromLeader, ToLeader};
+use crate::shared::job::{Exit, Source, Spec, Work};
 use crate::shared::{local, threads};
 
 /// The signals that a terminal sends to its foreground group, which need not be the command's.
@@ -34,6 +33,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(2);
 /// What the leader sends on its socket.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Report {
+    /// The job has this session.
+    Leads(i32),
     /// mosexec has been killed. This process group is stopped, and is killed when the runtime has answered.
     Abandoned(i32),
     Ended(Result<Exit, String>),
@@ -43,6 +44,7 @@ struct Leader {
     command: i32,
     /// `None`: mosexec has gone.
     console: Option<Console>,
+    is_task: bool,
     is_abandoned: bool,
     pty: Option<Pty>,
     /// The files that were opened by their paths.
@@ -82,6 +84,16 @@ fn reopen(path: &std::ffi::OsStr, flags: i32, offset: u64) -> anyhow::Result<Fil
     Ok(file)
 }
 
+/// Returns a pipe with so many `tokens`, open for reading and writing.
+fn jobserver(tokens: u32) -> std::io::Result<File> {
+    let (read, mut write) = std::io::pipe()?;
+    write.write_all(&vec![b'+'; tokens.min(JOBS_MAX) as usize])?;
+    File::options()
+        .read(true)
+        .write(true)
+        .open(format!("/proc/self/fd/{}", read.as_raw_fd()))
+}
+
 impl Leader {
     fn start(socket: &UnixStream, master: Option<File>) -> anyhow::Result<Leader> {
         nix::sys::prctl::set_name(c"homenode-leader")?;
@@ -90,7 +102,8 @@ impl Leader {
         let mut streams = streams.into_iter();
         let mut next_stream = || streams.next().context("a stream is missing");
         let console = Console::new(next_stream()?.into())?;
-        setsid()?;
+        local::send(socket, &Report::Leads(setsid()?.as_raw()), &[])?;
+        let is_task = spec.work == Work::Task;
         let pty = spec
             .terminal
             .as_ref()
@@ -103,6 +116,7 @@ impl Leader {
         for file in &spec.files {
             files.push(match &file.source {
                 Source::Stream(_) => next_stream()?,
+                Source::Tokens(count) => jobserver(*count).context("make a jobserver")?.into(),
                 Source::Terminal => pty
                     .as_ref()
                     .context("a terminal is missing")?
@@ -139,6 +153,7 @@ impl Leader {
         Ok(Leader {
             command,
             console: Some(console),
+            is_task,
             is_abandoned: false,
             pty,
             reopened,
@@ -146,10 +161,19 @@ impl Leader {
     }
 
     fn lead(mut self, socket: &UnixStream) -> anyhow::Result<()> {
-        let children = Pending::open(signal_sets::of(libc::SIGCHLD))?;
+        let heard = FOR_PARENT
+            .into_iter()
+            .filter(|_| self.is_task)
+            .chain([libc::SIGCHLD]);
+        let children = Pending::open(heard.map(signal_sets::of).sum())?;
         let status = loop {
-            children.take();
-            match signal_sets::changed_child()? {
+            self.pass_signals_home(&children);
+            let changed = signal_sets::changed_child()?;
+            // A task's last signal precedes its end.
+            if changed.is_some() {
+                self.pass_signals_home(&children);
+            }
+            match changed {
                 Some((_, status)) if libc::WIFSTOPPED(status) => {
                     self.tell(&FromLeader::Stopped(libc::WSTOPSIG(status)))
                 }
@@ -179,9 +203,6 @@ impl Leader {
                 .take_if(|console| console.exchange::<ToLeader>().is_none());
         }
         self.console = None;
-        let cpu = getrusage(UsageWho::RUSAGE_CHILDREN).map_or(0, |used| {
-            (used.user_time() + used.system_time()).num_microseconds()
-        });
         let offsets = self
             .reopened
             .drain(..)
@@ -189,7 +210,7 @@ impl Leader {
             .collect();
         let exit = Exit {
             status,
-            cpu: Duration::from_micros(cpu as u64),
+            usage: process::usage_of_children(),
             offsets,
         };
         local::send(socket, &Report::Ended(Ok(exit)), &[])?;
@@ -201,6 +222,13 @@ impl Leader {
         self.console
             .iter_mut()
             .for_each(|console| console.send(message));
+    }
+
+    /// Takes the `pending` signals. Those that a task has sent are meant for its parent at home.
+    fn pass_signals_home(&mut self, pending: &Pending) {
+        let signals =
+            std::iter::from_fn(|| pending.take()).filter(|signal| *signal != libc::SIGCHLD);
+        signals.for_each(|signal| self.tell(&FromLeader::ForParent(signal)));
     }
 
     /// Waits for something to do, and does it.
@@ -250,6 +278,10 @@ impl Leader {
                 .iter_mut()
                 .for_each(|pty| pty.queue(bytes.to_vec())),
             ToLeader::Resize(size) => self.pty.iter().for_each(|pty| pty.resize(size)),
+            ToLeader::Offer if self.pty.as_ref().is_some_and(Pty::has_reader) => {
+                self.tell(&FromLeader::Reads)
+            }
+            ToLeader::Offer => {}
             ToLeader::HangUp => self.pty = None,
             ToLeader::Signal {
                 signal,

@@ -207,6 +207,7 @@ impl Upload {
         let batch = Batch {
             changes: changes.collect::<io::Result<_>>()?,
             reached: batch.reached,
+            actors: self.files.actors.take(),
         };
         wire::encode(&batch, self.lane.begin());
         self.lane.send_packed(Kind::Whole, 0)?;

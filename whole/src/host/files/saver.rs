@@ -109,7 +109,7 @@ impl Saver {
             .chars()
             .take(COMMAND_CHARACTERS_MAX)
             .collect();
-        self.add_commands((spec.work == Work::Command).then_some(command));
+        self.add_commands(matches!(spec.work, Work::Command | Work::Task).then_some(command));
     }
 
     /// Records the commands whose `saved` changes a job fetches.

@@ -153,11 +153,21 @@ impl Server {
         if let Some(part) = self.echo(request, parent, name) {
             return self.answer_echo(reply, part.made, 0);
         }
-        let ids = self.ids;
+        let (ids, files, thread) = (self.ids, Arc::clone(&self.files), request.pid());
+        let directory = || lock(&files.state).replica.path(self.node(parent));
+        let temporary = files.actors.makes_temporary(thread, mode.mode, directory);
+        if temporary.is_none() {
+            files.actors.note(thread, None);
+        }
         self.name(
             (request, self.place(parent, name), kind == Kind::File),
             move |replica, place| replica.create(place, (kind, mode), &target, clock::now()),
-            move |result| answer_entry(reply, result.map(Some), ids, FOREVER),
+            move |result| {
+                if let (Ok(stat), Some(session)) = (result, temporary) {
+                    files.actors.add_temporary(stat.node, session);
+                }
+                answer_entry(reply, result.map(Some), ids, FOREVER)
+            },
         );
     }
 
@@ -169,6 +179,7 @@ impl Server {
         reply: ReplyEntry,
     ) {
         let (id, ids) = (self.node(ino), self.ids);
+        self.files.actors.note(request.pid(), None);
         self.name(
             (request, self.place(parent, name), false),
             move |replica, place| replica.link(id, place, clock::now()),
@@ -187,7 +198,7 @@ impl Server {
             return reply.ok();
         }
         let place = self.place(parent, name);
-        self.change(reply, move |replica, now| {
+        self.change((request, None), reply, move |replica, now| {
             replica.remove(&place.clone()?, is_directory, now)
         });
     }
@@ -203,6 +214,7 @@ impl Server {
             return reply.ok();
         }
         let from = self.place(from.0, from.1);
+        self.files.actors.note(request.pid(), None);
         self.name(
             (request, self.place(to.0, to.1), flags == 0),
             move |replica, to| replica.rename(&from.clone()?, to, flags, clock::now()),

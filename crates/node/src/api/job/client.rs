@@ -208,6 +208,14 @@ impl Client {
         answer.map_err(|why| anyhow::Error::msg(shown(&why)))
     }
 
+    /// Tells how the task has ended that this process stands for.
+    ///
+    /// # Errors
+    /// The job has ended, or has too many tools at this moment.
+    pub fn end_task(self, end: &crate::api::task::End) -> anyhow::Result<()> {
+        self.ask(&Request::Task(end.clone())).map(drop)
+    }
+
     /// Moves process `pid`, or with `job` all of its job, and waits for what comes of it.
     ///
     /// # Errors

@@ -1,0 +1,123 @@
+//! What differs under `--tasks`. A program takes all its children along, so it is judged by what its whole tree uses.
+//!
+//! One that starts a build or a pool is *kept* at home, and so are those above it. Its children are then tasks of their
+//! own.
+
+use super::process::{Process, State};
+use super::{Pid, Slots};
+use crate::learned::{Run, Usage};
+use crate::load::NodeId;
+use crate::nodes::Counts;
+
+/// A process as a possible task.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Task {
+    /// Whether this run has to stay at home.
+    pub(super) is_bound: bool,
+    /// The host that probably has its inputs.
+    pub(super) inputs: Option<NodeId>,
+    /// What its descendants have used that have ended.
+    below: Usage,
+}
+
+impl Process {
+    fn tree_cpu(&self) -> f64 {
+        self.work + self.task.below.cpu
+    }
+}
+
+impl Slots {
+    /// Neither the program of process `pid` nor any above it can be a task.
+    pub fn keep_at_home(&mut self, pid: Pid) {
+        let line = std::iter::successors(Some(pid), |pid| self.parent(*pid));
+        // A pid that is used again can close a circle.
+        let line = line.take(if self.nodes.options.has_tasks {
+            self.processes.len()
+        } else {
+            0
+        });
+        let programs =
+            Vec::from_iter(line.filter_map(|pid| Some(self.processes.get(&pid)?.program)));
+        programs
+            .into_iter()
+            .for_each(|program| self.kinds.keep(program));
+    }
+
+    /// Whether that is known of the program of process `pid`.
+    pub fn is_kept_at_home(&self, pid: Pid) -> bool {
+        (self.processes.get(&pid)).is_some_and(|process| self.kinds.is_kept(process.program))
+    }
+
+    /// The program at which process `pid` waits has to start at home, this time.
+    pub fn bind(&mut self, pid: Pid) {
+        (self.processes.entry(pid)).and_modify(|process| process.task.is_bound = true);
+    }
+
+    /// That program probably finds its inputs on this `host`.
+    pub fn locate_inputs(&mut self, pid: Pid, host: Option<NodeId>) {
+        (self.processes.entry(pid)).and_modify(|process| process.task.inputs = host);
+    }
+
+    /// The task of process `pid` is about to start again at home. Nothing is learned from the attempt.
+    pub fn withdraw(&mut self, pid: Pid) {
+        (self.processes.entry(pid)).and_modify(|process| process.has_executed = false);
+    }
+
+    /// Returns the threads for which node `id` has cores, for a task that has just got its slot there.
+    pub fn threads_on(&self, id: NodeId) -> u32 {
+        1 + self.nodes.idle_cores(id, &self.held()).max(0.0) as u32
+    }
+
+    /// Whether a task starts at home instead of waiting until its host is prepared. These slots are `held`.
+    pub(super) fn takes_home_meanwhile(&self, held: &Counts) -> bool {
+        let (options, home) = (self.nodes.options, self.nodes.home);
+        options.has_tasks && !options.spares_home && held.on(home) < self.nodes.cores(home)
+    }
+
+    /// Looks at process `pid`, which has ended: it may leave a daemon, or be one of a pool.
+    pub(super) fn check_tree(&mut self, pid: Pid) {
+        let process = self.processes.get(&pid);
+        let Some(process) = process.filter(|_| self.nodes.options.has_tasks) else {
+            return;
+        };
+        let tree = Usage {
+            cpu: process.tree_cpu(),
+            ..Usage::default()
+        };
+        let is_alike = |(other, it): (&Pid, &Process)| {
+            *other != pid && it.pool() == process.pool() && it.state != State::Driver
+        };
+        let is_of_pool =
+            || process.has_executed && tree.may_compute() && self.processes.iter().any(is_alike);
+        match process.parent {
+            _ if process.living_children > 0 => self.keep_at_home(pid),
+            Some(parent) if is_of_pool() => self.keep_at_home(parent),
+            _ => {}
+        }
+    }
+
+    /// Learns from the `run` of a `process`, which `has_ended`, or else has executed another program.
+    pub(super) fn add_tree(&mut self, process: &Process, run: Run, has_ended: bool) {
+        let tree = Usage {
+            cpu: process.tree_cpu(),
+            memory: run.usage.memory.max(process.task.below.memory),
+            children: 0.0,
+            ..run.usage
+        };
+        if let Some(parent) = process.parent.and_then(|it| self.processes.get_mut(&it)) {
+            let below = &mut parent.task.below;
+            (below.cpu, below.memory) = (below.cpu + tree.cpu, below.memory.max(tree.memory));
+        }
+        let (program, is_kept) = (process.program, self.kinds.is_kept(process.program));
+        if process.has_executed {
+            let usage = if is_kept { run.usage } else { tree };
+            let is_lesson = has_ended && usage.may_compute();
+            self.kinds
+                .add_special(program, Run { usage, ..run }, is_lesson);
+            // A shell has computed nothing itself, so its next script is watched at home first.
+            if !is_kept && !run.is_measured {
+                self.kinds.add_to_executable(program, run);
+            }
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! `--tasks`: what a home proxy tells the mosexec that stands for a task, or that keeps a container, and what it hears.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// The variable in which such a mosexec finds its [`Role`], as JSON.
+pub const ROLE: &str = "HOMENODE_ROLE";
+/// The variable with the file that a task executes. Its arguments are those of mosexec.
+pub const FILE: &str = "HOMENODE_FILE";
+/// The name of the variables that each hold one of the task's. Under their own names they would act on mosexec.
+pub const VARIABLE: &str = "T";
+
+/// What mosexec does for a home proxy.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Role {
+    /// It runs a whole job that lasts until its standard input ends. Its first line of output names the container. For
+    /// each line of input, which is [`Code`] as JSON, it has the host fetch that, and prints an empty line.
+    Keeper(Keeper),
+    /// It stands for a task.
+    Task(Task),
+}
+
+/// The files of a program, each with the bytes at its start that are mapped.
+pub type Code = Vec<(String, u64)>;
+
+/// The container that a job needs on one host.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Keeper {
+    /// The name of the host.
+    pub host: String,
+    /// `None`: the host is a private node.
+    pub cluster: Option<super::job_setup::Cluster>,
+    /// The job's command, whose last run has shown the directories to send.
+    pub command: String,
+    /// For how long the container waits for the next job.
+    pub linger: Duration,
+    /// Seconds for which a silent host is waited for, if the user has set that.
+    pub timeout_s: Option<u64>,
+}
+
+/// A program that is to run on a host.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Task {
+    /// The pid of the home proxy, which gets the task's [`End`].
+    pub proxy: i32,
+    /// What the [keeper](Role::Keeper) calls the container.
+    pub container: String,
+    /// The threads that a jobserver allows it there.
+    pub threads: u32,
+}
+
+/// How a task's time on its host has ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum End {
+    /// It has run to its end.
+    Ran(Box<Used>),
+    /// It cannot run there, for this reason. The process executes it at home.
+    Refused(String),
+    /// The same because the host's processor lacks one of its instructions.
+    Illegal,
+    /// The host is lost. The process executes it at home, or dies.
+    Lost,
+}
+
+/// What a task has used. Its traffic is that of the container since the last task has ended.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Used {
+    /// The words of its `struct rusage`.
+    pub usage: [u64; 18],
+    /// Requests that calls have waited for.
+    pub round_trips: u64,
+    /// Bytes from home.
+    pub sent_bytes: u64,
+    /// Bytes to home.
+    pub received_bytes: u64,
+}
