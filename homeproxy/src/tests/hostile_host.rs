@@ -69,6 +69,7 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         shuffle_ms: None,
         move_at: Vec::new(),
         jobs: None,
+        tasks: None,
         first_reason: None,
         seed: 0,
         allowed: None,

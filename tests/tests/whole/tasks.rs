@@ -24,9 +24,9 @@ fn printed(script: &str) -> String {
 #[test]
 fn a_task_has_what_a_local_child_has_and_its_files_are_at_home_before_its_end() {
     let said = printed(
-        r#"echo input > in; job 'umask 027; X="print(where, sys.argv, os.umask(0), os.environ[\"LD_LIBRARY_PATH\"], input())
-open(\"made\", \"w\").write(\"whole\"); os.write(5, b\"five\n\"); sys.exit(7)" LD_LIBRARY_PATH=/a ./task < in 5> >(cat > five)
-            echo $? $(< made); wait $!; cat five
+        r#"echo input > in; job 'umask 027; exec 5> >(cat > five); X="print(where, sys.argv, os.umask(0), os.environ[\"LD_LIBRARY_PATH\"], input())
+open(\"made\", \"w\").write(\"whole\"); os.write(5, b\"five\n\"); sys.exit(7)" LD_LIBRARY_PATH=/a ./task < in
+            echo $? $(< made); exec 5>&-; wait $!; cat five
             X="os.kill(os.getpid(), 15)" ./task; echo $?' 2> /dev/null"#,
     );
     assert_eq!(said, "there ['./task'] 23 /a input\n7 whole\nfive\n143\n");
@@ -92,7 +92,7 @@ fn programs_that_could_not_work_stay_at_home_and_the_report_says_why() {
     ];
     for (line, why) in cases {
         let said = run(&format!(
-            r#"{TASK}echo 'import os, sys; exec(sys.argv[1]); os.spawnl(os.P_WAIT, "./task", "./task")' > with
+            r#"{TASK}echo 'import os, sys; os.spawnle(0, "./task", "./task", {{}}); exec(sys.argv[1]); os.spawnl(0, "./task", "./task")' > with
             cat > line <<'END'
 export X='print(where)'; {line}
 END

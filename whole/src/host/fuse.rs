@@ -123,7 +123,7 @@ impl Server {
 
     fn change(
         &self,
-        (request, file): (&Request, Option<NodeId>),
+        (request, file): (&Request, impl FnOnce() -> Option<NodeId>),
         reply: ReplyEmpty,
         mut call: impl FnMut(&mut Replica, Time) -> Result<(), Refusal> + Send + 'static,
     ) {
@@ -237,7 +237,7 @@ impl fuser::Filesystem for Server {
         {
             return self.attr(reply, move |replica| replica.examine(id));
         }
-        self.files.actors.note(request.pid(), Some(id));
+        self.files.actors.note(request.pid(), || Some(id));
         self.files.make_room(0);
         self.attr(reply, move |replica| {
             let now = clock::now();
@@ -456,7 +456,9 @@ impl fuser::Filesystem for Server {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        self.files.actors.note(request.pid(), Some(self.node(ino)));
+        self.files
+            .actors
+            .note(request.pid(), || Some(self.node(ino)));
         self.take_write(self.node(ino), offset, data, (how, flags), reply);
     }
 
@@ -471,7 +473,7 @@ impl fuser::Filesystem for Server {
         reply: ReplyEmpty,
     ) {
         let (id, end) = (self.node(ino), offset.saturating_add(length));
-        self.change((request, Some(id)), reply, move |replica, now| {
+        self.change((request, || Some(id)), reply, move |replica, now| {
             replica.allocate(id, offset..end, mode, now)
         });
     }
@@ -583,14 +585,14 @@ impl fuser::Filesystem for Server {
         reply: ReplyEmpty,
     ) {
         let (id, name, value) = (self.node(ino), name.to_owned(), value.to_vec());
-        self.change((request, Some(id)), reply, move |replica, now| {
+        self.change((request, || Some(id)), reply, move |replica, now| {
             replica.set_xattr(id, name.as_bytes(), Some(&value), flags, now)
         });
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (id, name) = (self.node(ino), name.to_owned());
-        self.change((request, Some(id)), reply, move |replica, now| {
+        self.change((request, || Some(id)), reply, move |replica, now| {
             replica.set_xattr(id, name.as_bytes(), None, 0, now)
         });
     }

@@ -81,7 +81,7 @@ mod tests {
         mirror.list_along("/lock".as_ref());
         let attempt = |number| Attempt::Create {
             place: Place {
-                dir: root.id,
+                dir: root.node,
                 name: Name::new(b"lock").unwrap(),
             },
             node: NodeId(NodeId::FIRST_OF_HOST.0 + number),

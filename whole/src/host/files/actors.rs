@@ -98,10 +98,10 @@ impl Actors {
         }))
     }
 
-    /// A `thread` is about to change a name, or else this `file`.
-    pub(crate) fn note(&self, thread: u32, file: Option<NodeId>) {
+    /// A `thread` is about to change or remove a `file`, or else to give a name.
+    pub(crate) fn note(&self, thread: u32, file: impl FnOnce() -> Option<NodeId>) {
         if let Some(session) = self.session(thread) {
-            let mut known = lock(&self.known);
+            let (file, mut known) = (file(), lock(&self.known));
             if session.is_none() || file.and_then(|id| known.temporary.get(&id).copied()) != session
             {
                 known.acting.insert(session);

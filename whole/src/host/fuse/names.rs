@@ -157,7 +157,7 @@ impl Server {
         let directory = || lock(&files.state).replica.path(self.node(parent));
         let temporary = files.actors.makes_temporary(thread, mode.mode, directory);
         if temporary.is_none() {
-            files.actors.note(thread, None);
+            files.actors.note(thread, || None);
         }
         self.name(
             (request, self.place(parent, name), kind == Kind::File),
@@ -179,7 +179,7 @@ impl Server {
         reply: ReplyEntry,
     ) {
         let (id, ids) = (self.node(ino), self.ids);
-        self.files.actors.note(request.pid(), None);
+        self.files.actors.note(request.pid(), || None);
         self.name(
             (request, self.place(parent, name), false),
             move |replica, place| replica.link(id, place, clock::now()),
@@ -198,7 +198,13 @@ impl Server {
             return reply.ok();
         }
         let place = self.place(parent, name);
-        self.change((request, None), reply, move |replica, now| {
+        let file = || {
+            lock(&self.files.state)
+                .replica
+                .find(self.node(parent), name.as_bytes())
+                .ok()?
+        };
+        self.change((request, file), reply, move |replica, now| {
             replica.remove(&place.clone()?, is_directory, now)
         });
     }
@@ -214,7 +220,7 @@ impl Server {
             return reply.ok();
         }
         let from = self.place(from.0, from.1);
-        self.files.actors.note(request.pid(), None);
+        self.files.actors.note(request.pid(), || None);
         self.name(
             (request, self.place(to.0, to.1), flags == 0),
             move |replica, to| replica.rename(&from.clone()?, to, flags, clock::now()),
