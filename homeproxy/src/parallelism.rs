@@ -215,8 +215,9 @@ impl Parallelism {
     }
 
     /// Whether a new program of process `pid` waits while home is full. A number of the user is meant to be reached.
+    /// Tasks also wait for logins: they cannot move to a host that comes later.
     pub(crate) fn waits_for_room(&self, pid: i32) -> bool {
-        self.number.is_none() && self.is_added(pid)
+        self.number.is_none() && self.is_added(pid) || self.has_tasks && self.expected > 0
     }
 
     /// Returns the number that the user has given to the job, or to a tool above process `pid`.

@@ -221,8 +221,8 @@ impl Placement {
 
     /// A node has been prepared for an executable, unless its host has failed to start.
     pub(crate) fn prepared(&mut self, node: u32, executable: Executable) {
-        let is_ready = match &self.tasks {
-            Some(tasks) => tasks.has_container(node),
+        let is_ready = match &mut self.tasks {
+            Some(tasks) => tasks.prepared(node),
             None => self.hosts.ready(node).is_ok(),
         };
         self.sampler.report(|slots, now| match is_ready {

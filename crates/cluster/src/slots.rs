@@ -149,7 +149,7 @@ impl Slots {
 
     /// Takes in what earlier jobs have learned.
     pub fn remember(&mut self, entries: &[Entry]) {
-        self.kinds.remember(entries, self.nodes.options.has_tasks);
+        self.kinds.remember(entries);
     }
 
     /// Returns what the job has learned since the last call.

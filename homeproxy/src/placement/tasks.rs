@@ -45,6 +45,8 @@ pub(super) struct Tasks {
     own_directories: Vec<PathBuf>,
     /// The hosts whose processors lack features of home's.
     lesser: Vec<NodeId>,
+    /// The nodes that have fetched code since their last task has ended, and how many executables they still fetch.
+    warming: HashMap<u32, u32>,
     /// The node of each process that stands for a task.
     away: HashMap<i32, u32>,
     /// Why the present program of a process stays at home, and why the next one will.
@@ -66,6 +68,7 @@ impl Tasks {
             inputs: Inputs::default(),
             own_directories: own.filter(|it| it.parent().is_some()).collect(),
             lesser: Vec::new(),
+            warming: HashMap::new(),
             away: HashMap::new(),
             kept: HashMap::new(),
             returned: HashMap::new(),
@@ -85,11 +88,32 @@ impl Tasks {
 
     /// Starts a container on `node`, and has it fetch the `code` of an executable.
     pub(super) fn prepare(&mut self, node: u32, executable: Executable, code: Code) {
+        *self.warming.entry(node).or_default() += 1;
         self.keepers.prepare(node, executable, code);
     }
 
-    pub(super) fn has_container(&self, node: u32) -> bool {
+    /// That is done. Returns whether the container still takes jobs.
+    pub(super) fn prepared(&mut self, node: u32) -> bool {
+        self.warming
+            .entry(node)
+            .and_modify(|left| *left = left.saturating_sub(1));
         self.keepers.container(node).is_some()
+    }
+
+    /// Returns the traffic of a task that has ended on `node`, as far as the next is likely to have it, too.
+    fn traffic(&mut self, node: u32, used: &Used) -> Traffic {
+        let is_warm = !self.warming.contains_key(&node);
+        self.warming
+            .retain(|other, left| *other != node || *left > 0);
+        Traffic {
+            round_trips: if is_warm {
+                used.round_trips as f64
+            } else {
+                0.0
+            },
+            outbound: if is_warm { used.sent_bytes as f64 } else { 0.0 },
+            inbound: used.received_bytes as f64,
+        }
     }
 
     /// Returns why the program of process `pid` is no task, if that is not for its speed.
@@ -363,11 +387,8 @@ impl Placement {
         let usage = Usage {
             cpu: spent.total_ns() as f64 / 1e9,
             memory: spent.counts.peak_bytes,
-            traffic: Traffic {
-                round_trips: used.round_trips as f64,
-                outbound: used.sent_bytes as f64,
-                inbound: used.received_bytes as f64,
-            },
+            traffic: (self.tasks.as_mut())
+                .map_or_else(Traffic::default, |it| it.traffic(node, used)),
             ..Usage::default()
         };
         self.sampler.ends(pid, usage, 0, false);
@@ -375,9 +396,10 @@ impl Placement {
 
     /// Takes in [`Request::KeeperEnded`](crate::inbox::Request::KeeperEnded).
     pub(crate) fn lose_container(&mut self, node: u32) {
-        self.tasks
-            .iter_mut()
-            .for_each(|tasks| tasks.keepers.forget(node));
+        if let Some(tasks) = &mut self.tasks {
+            tasks.keepers.forget(node);
+            tasks.warming.remove(&node);
+        }
         self.sampler
             .report(|slots, now| slots.failed(node_id(node), now));
     }

@@ -74,7 +74,7 @@ fn programs_that_could_not_work_stay_at_home_and_the_report_says_why() {
     let cases = [
         ("CFLAGS=-march=native ./task", "(=native)"),
         ("LD_PRELOAD=libm.so.6 ./task", "(LD_PRELOAD)"),
-        ("PARENT_PID=$$ ./task", "pid of a process at home"),
+        ("X= ./task 0; ./task $$", "pid of a process at home"),
         ("setpriv --no-new-privs ./task", "another sandbox"),
         ("ipcmk -Q > /dev/null; ./task", "System V"),
         (

@@ -78,14 +78,10 @@ impl Kinds {
         [self.programs.entry(program).or_default(), of_executable]
     }
 
-    /// Takes in what earlier jobs have learned. Home's figures `are_exact` for tasks, which forward no calls.
-    pub(super) fn remember(&mut self, entries: &[Entry], are_exact: bool) {
+    pub(super) fn remember(&mut self, entries: &[Entry]) {
         for entry in entries.iter().take(PROGRAMS_MAX / 2) {
             let kind = self.programs.entry(entry.program()).or_default();
-            kind.record
-                .get_or_insert_with(|| entry.record())
-                .typical
-                .is_measured |= are_exact;
+            kind.record.get_or_insert_with(|| entry.record());
         }
     }
 

@@ -103,7 +103,9 @@ impl Slots {
                 .max(it.usage.cpu)
         };
         let cpu: f64 = computing.clone().map(cpu_of).sum();
-        if self.ended_cpu + cpu < LOGIN_SECONDS {
+        // A task that has started at home stays there.
+        let do_tasks_wait = self.nodes.options.has_tasks && !self.waiting.is_empty();
+        if self.ended_cpu + cpu < LOGIN_SECONDS && !do_tasks_wait {
             return false;
         }
         let threads: f64 = computing.map(Process::threads).sum();

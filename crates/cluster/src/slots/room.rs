@@ -115,7 +115,8 @@ impl Slots {
         let is_host_free = nodes
             .open(now)
             .any(|node| node != home && taken.on(node) < nodes.cores(node));
-        let slots = nodes.cores(home) * if is_host_free { 2.0 } else { 1.0 };
+        let can_move = is_host_free && !nodes.options.has_tasks;
+        let slots = nodes.cores(home) * if can_move { 2.0 } else { 1.0 };
         taken.on(home) == 0.0
             || taken.on(home) < slots && nodes.spare_memory(home, 0.0) >= memory as f64
     }

@@ -112,8 +112,13 @@ impl Slots {
         if process.has_executed {
             let usage = if is_kept { run.usage } else { tree };
             let is_lesson = has_ended && usage.may_compute();
-            self.kinds
-                .add_special(program, Run { usage, ..run }, is_lesson);
+            // Runs at home let the traffic of cold caches fade. Otherwise that would keep all later runs at home.
+            let own = Run {
+                usage,
+                is_measured: true,
+                ..run
+            };
+            self.kinds.add_special(program, own, is_lesson);
             // A shell has computed nothing itself, so its next script is watched at home first.
             if !is_kept && !run.is_measured {
                 self.kinds.add_to_executable(program, run);

@@ -117,15 +117,6 @@ fn asks_for_native(pid: i32, call: &Invocation) -> bool {
             .any(file_asks)
 }
 
-/// Whether a `call` names process `pid`, by an argument or by a variable with PID in its name.
-fn names(call: &Invocation, pid: i32) -> bool {
-    let number = pid.to_string().into_bytes();
-    call.arguments.contains(&number)
-        || call
-            .variables()
-            .any(|(name, value)| value == number && name.contains("PID"))
-}
-
 impl Surroundings {
     /// Those of the job's `command`, before it starts.
     pub(super) fn of(command: i32) -> Surroundings {
@@ -157,7 +148,7 @@ impl Surroundings {
                     "it may share memory with a process above it: {}",
                     line.name
                 ));
-            } else if names(call, other) {
+            } else if call.arguments.contains(&other.to_string().into_bytes()) {
                 return Err("it is given the pid of a process at home".to_owned());
             }
         }
