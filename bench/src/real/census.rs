@@ -27,10 +27,12 @@ pub(crate) enum Pair {
     Lan,
     /// The same at 10 ms
     Wan,
+    /// --tasks, on those
+    Tasks,
 }
 
 /// The columns of the table, in the order of their runs. A column of the laptop alone is the reference of those that follow.
-const COLUMNS: [(Pair, Way, &str); 9] = [
+const COLUMNS: [(Pair, Way, &str); 11] = [
     (Pair::Large, Way::Alone, "small laptop"),
     (Pair::Large, Way::Rsync, "rsync and ssh"),
     (Pair::Large, Way::First, "`--whole`, first"),
@@ -40,6 +42,8 @@ const COLUMNS: [(Pair, Way, &str); 9] = [
     (Pair::Lan, Way::Again, "again"),
     (Pair::Wan, Way::First, "`-j` at 10 ms, first"),
     (Pair::Wan, Way::Again, "again"),
+    (Pair::Tasks, Way::First, "`--tasks` at 10 ms, first"),
+    (Pair::Tasks, Way::Again, "again"),
 ];
 
 /// The elapsed seconds of each turn, by job and column.
@@ -51,7 +55,7 @@ impl Pair {
         Ok(match self {
             Pair::Large => SetUp::Large(cable("10,200")?),
             Pair::Lan => SetUp::Census(cable("0.2,1000")?),
-            Pair::Wan => SetUp::Census(cable("10,200")?),
+            Pair::Wan | Pair::Tasks => SetUp::Census(cable("10,200")?),
         })
     }
 }
@@ -103,11 +107,15 @@ fn measure_job(job: &Job, options: &Options, times: &mut [Vec<f64>]) -> Result<b
         let set_up = pair.set_up()?;
         println!("{}", set_up.describe());
         let rack = set_up.start()?;
-        let run = |way| Run::of(job, set_up, &rack, way, options);
+        let mut options = options.clone();
+        if *pair == Pair::Tasks {
+            options.options.get_or_insert_default().push_str(" --tasks");
+        }
+        let run = |way| Run::of(job, set_up, &rack, way, &options);
         let mut own_alone = None;
         let (kept, owner) = match pair {
             Pair::Large => (&mut own_alone, Pair::Large),
-            Pair::Lan | Pair::Wan => (&mut equal_alone, Pair::Lan),
+            Pair::Lan | Pair::Wan | Pair::Tasks => (&mut equal_alone, Pair::Lan),
         };
         let mut record = |key, run: &Run| {
             let column = COLUMNS
@@ -197,7 +205,7 @@ fn the_table_has_medians_and_their_mean_speed_ups() {
         "{table}"
     );
     assert!(
-        table.ends_with(" |  |  |  | 1.00 |  |  |  |  | 2.00 |\n"),
+        table.ends_with(" |  |  |  | 1.00 |  |  |  |  | 2.00 |  |  |\n"),
         "{table}"
     );
 }

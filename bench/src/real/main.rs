@@ -44,7 +44,7 @@ use run::{Run, Way};
 use set_up::SetUp;
 
 /// Times real software on emulated nodes / the same with placement at no cost; 1 is ideal. Needs root.
-#[derive(Debug, Parser)]
+#[derive(Debug, Clone, Parser)]
 #[command(version)]
 struct Options {
     /// Jobs of bench/real, or paths of scripts like those; --server also has the job pool. `debian` is twelve of Debian's packages,
@@ -65,12 +65,12 @@ struct Options {
     /// Instead of clusters, an ordinary user's laptop and a server with a better processor, by ssh. One process computes at a time, there
     #[arg(long, conflicts_with_all = ["nodes", "percent"])]
     server: bool,
-    /// Instead, the everyday jobs of bench/census, on such a laptop with a server that has nothing but sshd: under --whole and
-    /// under -j. Gives a table of elapsed times
+    /// Instead, the everyday jobs of bench/census, on such a laptop with a server that has nothing but sshd: under --whole,
+    /// -j and --tasks. Gives a table of elapsed times
     #[arg(long, conflicts_with_all = ["nodes", "percent", "server", "cable", "ways", "figures"])]
     census: bool,
     /// The machines of --census
-    #[arg(long, value_delimiter = ',', default_value = "large,lan,wan")]
+    #[arg(long, value_delimiter = ',', default_value = "large,lan,wan,tasks")]
     pairs: Vec<census::Pair>,
     /// Instead, such a laptop that claims 8 cores and a server that claims 64, under -j --spare-home. Gives the CPU time of each
     /// thread that serves the whole job, and the bounds that follow. Times are relative to the native CPU time

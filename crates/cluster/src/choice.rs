@@ -174,6 +174,8 @@ pub(crate) fn by_rule(request: &Request<'_>, nodes: &Nodes) -> Option<(NodeId, W
         Nature::Driver => Why::Drives,
         Nature::Helper => Why::Helper,
         Nature::Asleep => Why::Asleep,
+        // Hosts may be about to join, and a task could not move to them.
+        Nature::Unknown if options.has_tasks => Why::Unknown,
         _ if is_home && !nodes.has_hosts() => Why::NoGuests,
         Nature::Unknown => Why::Unknown,
         _ if applies(|it| it.has_just_come) => Why::JustCame,

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::ops::Range;
 use std::sync::Arc;
 
 use image::capture::maps;
@@ -19,12 +20,11 @@ const FILES_MAX: usize = 1024;
 #[derive(Clone, Default)]
 pub(crate) struct MappedPaths(BTreeMap<String, Mapping>);
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Mapping {
     inode: MappedInode,
-    is_code: bool,
-    /// The end of its last part in the file.
-    end: u64,
+    /// The part of the file that holds code.
+    code: Option<Range<u64>>,
 }
 
 impl MappedPaths {
@@ -36,14 +36,16 @@ impl MappedPaths {
         for line in text.lines().filter_map(maps::parse_line) {
             let is_written = line.shared && writers::may_be_written(pid, line.start..line.end);
             if line.inode != 0 && !is_written && all.len() < FILES_MAX {
-                let first = Mapping {
-                    inode: line.mapped(),
-                    is_code: false,
-                    end: 0,
-                };
-                let mapping = all.entry(line.name).or_insert(first);
-                mapping.is_code |= line.prot & libc::PROT_EXEC != 0;
-                mapping.end = mapping.end.max(line.offset + line.end - line.start);
+                let (inode, part) = (
+                    line.mapped(),
+                    line.offset..line.offset + line.end - line.start,
+                );
+                let Mapping { code, .. } = all
+                    .entry(line.name)
+                    .or_insert(Mapping { inode, code: None });
+                if line.prot & libc::PROT_EXEC != 0 {
+                    code.get_or_insert(part.clone()).end = part.end;
+                }
             }
         }
         MappedPaths(all)
@@ -51,9 +53,9 @@ impl MappedPaths {
 
     /// Returns those that hold code.
     pub(crate) fn code(&self) -> node::api::task::Code {
-        let code = self.0.iter().filter(|(_, mapping)| mapping.is_code);
-        code.map(|(path, mapping)| (path.clone(), mapping.end))
-            .collect()
+        let code =
+            |(path, mapping): (&String, &Mapping)| Some((path.clone(), mapping.code.clone()?));
+        self.0.iter().filter_map(code).collect()
     }
 
     /// Opens and hashes those whose path still leads to them: a host gets nothing that the program has not had.
@@ -62,7 +64,7 @@ impl MappedPaths {
         (digests, breaks): (&Digests, &LeaseBreaks),
         only_code: bool,
     ) -> Vec<(FileIdentity, Arc<File>)> {
-        let identify = |(path, &Mapping { inode, is_code, .. }): (&String, _)| {
+        let identify = |(path, Mapping { inode, code }): (&String, &Mapping)| {
             let file = mapped_files::open(path).ok()?;
             let is_unwritten = || {
                 let is_open = breaks
@@ -71,7 +73,7 @@ impl MappedPaths {
                 is_open == Some(false) && !writers::has_hidden_writer(&file)
             };
             let identity = FileIdentity::of_unwritten(&file, digests, &is_unwritten).ok()?;
-            (identity.mapped() == inode && !identity.is_large() && (is_code || !only_code))
+            (identity.mapped() == *inode && !identity.is_large() && (code.is_some() || !only_code))
                 .then(|| (identity, Arc::new(file)))
         };
         self.0.iter().filter_map(identify).collect()

@@ -69,6 +69,44 @@ fn a_host_that_cannot_serve_is_passed_over_or_named() {
     site.await_nothing_left(&[1, 2, 3]);
 }
 
+/// Each job waits until all have begun, so none finds a core that another has left.
+#[test]
+fn jobs_that_start_together_fill_all_hosts() {
+    let Some(site) = Site::of(2) else { return };
+    let said = site.sh(
+        1,
+        r#"export HOMENODE_SSH_HOSTS=h2,h3; mkdir begun; n=$((2 * $(nproc)))
+        seq $n | xargs -P $n -I {} mosexec -v --whole --linger 0 sh -c \
+            "touch begun/{}; until [ \$(ls begun | wc -l) = $n ]; do sleep 0.05; done" 2> said
+        grep -o 'runs on h.' said | sort -u"#,
+    );
+    assert_eq!(said, "runs on h2\nruns on h3\n");
+    site.await_nothing_left(&[1, 2, 3]);
+}
+
+#[test]
+fn tasks_pass_over_a_host_that_cannot_serve_and_their_results_are_the_native_ones() {
+    let Some(site) = Site::of(2) else { return };
+    site.sh(
+        2,
+        "touch /run/closed; chmod 0 /run/closed; mount --bind /run/closed /dev/fuse",
+    );
+    let said = site.run(
+        1,
+        r#"mkdir src; cd src
+        for n in $(seq 6); do seq 200 | sed "s/.*/int f&(int x) { while (x < &) x = x * $n + 1; return x; }/" > $n.c; done
+        echo 'all: 1.o 2.o 3.o 4.o 5.o 6.o' > Makefile; make -s CFLAGS=-O2; cat *.o | cksum > sum; rm *.o
+        mosexec -v --tasks --spare-home --ssh h2,h3 --linger 0 make -s CFLAGS=-O2; cat *.o | cksum | cmp - sum"#,
+    );
+    let has = |text| said.stderr.contains(text);
+    assert!(
+        has("is placed on h3") && !has("is placed on h2"),
+        "{said:?}"
+    );
+    assert_eq!(said.ok(), "");
+    site.await_nothing_left(&[1, 2, 3]);
+}
+
 #[test]
 fn a_job_gets_a_new_container_if_the_host_has_rebooted() {
     let Some(mut site) = Site::of(1) else { return };

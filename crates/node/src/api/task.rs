@@ -21,8 +21,8 @@ pub enum Role {
     Task(Task),
 }
 
-/// The files of a program, each with the bytes at its start that are mapped.
-pub type Code = Vec<(String, u64)>;
+/// The files of a program, each with the part that holds code.
+pub type Code = Vec<(String, std::ops::Range<u64>)>;
 
 /// The container that a job needs on one host.
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Write};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Mutex;
 
@@ -12,8 +13,9 @@ use sys::thread::lock;
 /// Files that are read at once, so that the link does not idle between them.
 const AT_ONCE: usize = 8;
 
-fn read((path, bytes): (String, u64)) {
-    let mut offsets = (0..bytes).step_by(CHUNK_BYTES as usize);
+/// The first chunk has home name the parts that the loader needs.
+fn read((path, code): (String, Range<u64>)) {
+    let mut offsets = [0].into_iter().chain(code.step_by(CHUNK_BYTES as usize));
     // A task meets the same error.
     let _ = File::open(path)
         .and_then(|file| offsets.try_for_each(|at| file.read_exact_at(&mut [0], at)));
