@@ -182,6 +182,8 @@ impl Parallelism {
             true => (with_spare(0.0), with_spare(f64::INFINITY)),
             false => (cores, with_spare(0.0)),
         };
+        // Tools that count cores start tasks, too, which wait for their files.
+        let cores = if self.has_tasks { commands } else { cores };
         let [cores, commands, processes] =
             [cores, commands, processes].map(|it| given.unwrap_or(it).clamp(1, JOBS_MAX));
         Numbers {

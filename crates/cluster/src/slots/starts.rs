@@ -32,6 +32,8 @@ struct Pass {
     commands: BTreeSet<Pid>,
     /// Processes that wait until a host is prepared.
     awaiting_hosts: usize,
+    /// See [`Slots::settled_hosts`].
+    settled: Vec<NodeId>,
 }
 
 impl Slots {
@@ -150,13 +152,13 @@ impl Slots {
                 Expected::Unknown => Some(self.choose_without_slot(Nature::Unknown, now))
                     .filter(|it| it.why != Why::Unknown || self.may_probe(program.executable())),
                 Expected::MakesCalls(usage) => {
-                    let pass = pass.get_or_insert_with(|| self.begin_pass());
+                    let pass = pass.get_or_insert_with(|| self.begin_pass(now));
                     let starts = self.take_room_at_home(pid, usage, pass, may_wait, now);
                     self.objection = Why::Helper;
                     starts.then(|| self.choose_without_slot(Nature::Helper, now))
                 }
                 Expected::Computes(usage) => {
-                    let pass = pass.get_or_insert_with(|| self.begin_pass());
+                    let pass = pass.get_or_insert_with(|| self.begin_pass(now));
                     self.take_slot(pid, usage, pass, may_wait, now, steps)
                 }
             };
@@ -247,7 +249,7 @@ impl Slots {
         busy
     }
 
-    fn begin_pass(&self) -> Pass {
+    fn begin_pass(&self, now: Duration) -> Pass {
         let holders = self.processes.values().filter(|it| it.holds_slot());
         Pass {
             taken: self.busy(),
@@ -255,6 +257,7 @@ impl Slots {
             pools: HashMap::new(),
             commands: holders.filter_map(|holder| holder.command).collect(),
             awaiting_hosts: 0,
+            settled: self.settled_hosts(now),
         }
     }
 
@@ -264,14 +267,18 @@ impl Slots {
         pid: Pid,
         usage: Usage,
         pass: &mut Pass,
-        may_wait: impl FnOnce() -> bool,
+        may_wait: impl Fn() -> bool,
         now: Duration,
         steps: &mut Vec<Step>,
     ) -> Option<Decision> {
         if pass.awaiting_hosts >= EXAMINED_MAX {
             return None;
         }
-        let mut decision = self.choose_slot(pid, usage, pass, now);
+        let mut barred = self.processes[&pid].unfit.clone();
+        if !self.nodes.options.spares_home && may_wait() {
+            barred.extend(&pass.settled);
+        }
+        let mut decision = self.choose_slot(pid, usage, &barred, pass, now);
         let executable = self.processes[&pid].program.executable();
         if self.takes_home_meanwhile(&pass.held)
             && !self.prepare(decision.node, executable, now, steps)
@@ -303,7 +310,14 @@ impl Slots {
         Some(decision)
     }
 
-    fn choose_slot(&self, pid: Pid, usage: Usage, pass: &mut Pass, now: Duration) -> Decision {
+    fn choose_slot(
+        &self,
+        pid: Pid,
+        usage: Usage,
+        barred: &[NodeId],
+        pass: &mut Pass,
+        now: Duration,
+    ) -> Decision {
         let pool @ (parent, program) = self.processes[&pid].pool();
         let workers = || self.count(|other| other.pool() == pool && other.state == State::Placed);
         let pool = match parent.is_some() && usage.cpu >= LONG_SECONDS {
@@ -312,7 +326,7 @@ impl Slots {
         };
         let request = Request {
             executable: Some(program.executable()),
-            barred: &self.processes[&pid].unfit,
+            barred,
             inputs: self.processes[&pid].task.inputs,
             ..self.request(Nature::Computes, usage, &pass.taken, pool)
         };

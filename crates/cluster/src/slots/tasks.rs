@@ -3,11 +3,14 @@
 //! One that starts a build or a pool is *kept* at home, and so are those above it. Its children are then tasks of their
 //! own.
 
+use std::time::Duration;
+
 use super::process::{Process, State};
 use super::{Pid, Slots};
 use crate::learned::{Run, Usage};
 use crate::load::NodeId;
 use crate::nodes::Counts;
+use crate::tuning::LONG_TASK;
 
 /// A process as a possible task.
 #[derive(Debug, Clone, Copy, Default)]
@@ -72,6 +75,16 @@ impl Slots {
     pub(super) fn takes_home_meanwhile(&self, held: &Counts) -> bool {
         let (options, home) = (self.nodes.options, self.nodes.home);
         options.has_tasks && !options.spares_home && held.on(home) < self.nodes.cores(home)
+    }
+
+    /// Returns the hosts whose cores all have tasks that have run for long. A further task would only hold those up.
+    pub(super) fn settled_hosts(&self, now: Duration) -> Vec<NodeId> {
+        let is_old = |it: &Process| it.came.is_some_and(|came| now >= came + LONG_TASK);
+        let old = self.count(|it| self.nodes.options.has_tasks && it.holds_slot() && is_old(it));
+        let full = old
+            .iter()
+            .filter(|(host, tasks)| *tasks >= self.nodes.cores(*host));
+        full.map(|(host, _)| host).collect()
     }
 
     /// Looks at process `pid`, which has ended: it may leave a daemon, or be one of a pool.
