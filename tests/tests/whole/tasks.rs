@@ -169,6 +169,6 @@ END
 fn nothing_is_left_when_the_job_is_killed() {
     printed(
         r#"set -m; job 'X="open(\"ready\", \"w\").write(where); time.sleep(99)" ./task' &
-        await 'grep -sq there ready'; { kill -9 -$!; wait; } 2> /dev/null; set +m"#,
+        await 'grep -sq there ready'; disown; kill -9 -$!; set +m"#,
     );
 }
