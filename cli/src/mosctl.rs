@@ -10,6 +10,7 @@
 //! | `show.rs` | nodes, status and events as text |
 //! | `ssh_list.rs` | the ssh hosts that stand for a cluster |
 //! | `containers.rs` | the containers of whole jobs |
+//! | `there.rs` | their lasting directories |
 //! | `dump.rs` | the flight recorders of a job |
 //! | `doctor.rs` | trying all that a cluster needs |
 
@@ -23,6 +24,7 @@ mod own_addresses;
 mod service;
 mod show;
 mod ssh_list;
+mod there;
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -81,6 +83,7 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
         Verb::Cores => cores(cli, &config),
         Verb::Cache { clear } => show::cache(cli, &config, *clear, ssh.is_some()),
         Verb::Containers { end, host } => containers::run(cli, *end, host.as_deref()),
+        Verb::There { remove, .. } => there::run(cli, ssh.as_ref(), remove),
         Verb::Events { follow, lines, why } => show::events(cli, &config, *follow, *lines, *why),
         Verb::Dump { pid, from, lines } => dump::run(cli, *pid, from.as_deref(), (*lines).into()),
         Verb::Doctor => doctor::run(cli, &config, ssh.as_ref()),

@@ -286,6 +286,9 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
             crate::hosting::cache::show_of_hosts(daemon, clear).map(Reply::Cache)
         }
         Request::Cache { clear } => Ok(Reply::Cache(crate::hosting::cache::show(daemon, clear))),
+        Request::Lasting { unwanted } => {
+            crate::hosting::lasting::of_hosts(daemon, &unwanted).map(Reply::Lasting)
+        }
         Request::Examine => Ok(Reply::Examined(examine::all(daemon))),
         Request::Invite { seconds } => invite(daemon, seconds, false),
         Request::InviteHost { seconds } => invite(daemon, seconds, true),

@@ -111,6 +111,11 @@ pub struct Guests {
     pub keep_minutes: u32,
     /// Whether members may run whole jobs here.
     pub whole: bool,
+    /// The directories that those may see by `--there`.
+    #[serde(deserialize_with = "node::config_file::absolute")]
+    pub lend: Vec<PathBuf>,
+    /// Whether they may use the GPUs.
+    pub gpu: bool,
 }
 
 /// Decisions about where programs run.
@@ -161,6 +166,8 @@ impl Default for Guests {
             cpus: None,
             nice: 5,
             whole: false,
+            lend: Vec::new(),
+            gpu: false,
             cache_mib: 4096,
             keep_minutes: 120,
         }

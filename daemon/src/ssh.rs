@@ -1,7 +1,7 @@
 //! The cluster of `mosexec --ssh`: a star of ssh connections, which lasts as long as its job, or lingers for the next one.
 //!
 //! mosexec starts a daemon at home (`home.rs`), which runs ssh for each host (`command.rs`, `connect.rs`). A shell script there
-//! (`start.sh`) fetches the programs unless it has them (`bundle.rs`), and starts the host's daemon (`host.rs`). A tunnel
+//! (`start.sh`, behind `via.sh` under `--via`) fetches the programs unless it has them (`bundle.rs`), and starts the host's daemon (`host.rs`). A tunnel
 //! over standard input and output (`tunnel.rs`) carries the connections of both daemons and of the job, and the host's load
 //! in place of gossip.
 
@@ -51,7 +51,8 @@ pub fn run(words: &[String]) -> anyhow::Result<()> {
     match Vec::from_iter(words.iter().map(String::as_str))[..] {
         ["home", job] => home::run(&serde_json::from_str(job)?),
         ["check", digest, ref names @ ..] => bundle::check(digest, names),
-        ["host", home, number] => host::run(key(home)?, number),
+        ["host", home, number] => host::run(key(home)?, number, host::Loss::Awaited),
+        ["step", home, number] => host::run(key(home)?, number, host::Loss::Final),
         ["resume", home, number] => host::resume(key(home)?, number),
         _ => bail!("this mode of mosd is for mosexec --ssh only"),
     }

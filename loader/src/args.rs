@@ -97,7 +97,7 @@ Environment:
   HOMENODE_QUIET=1 is like --quiet.
   HOMENODE_LOG=call=debug logs every forwarded system call to standard error.";
 
-/// Runs COMMAND on other nodes, while its pid, files and terminal stay here.
+/// Runs COMMAND on other machines, with the files and the terminal of this one.
 #[derive(Debug, Parser)]
 #[command(name = "mosexec", version, long_about = None)]
 #[command(after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{STATUS_AND_ENVIRONMENT}"))]
@@ -118,7 +118,22 @@ pub(crate) struct Args {
     #[arg(long, value_name = "TIME", requires = "lingering", value_parser = node::linger::parse)]
     #[arg(help_heading = WHERE, hide_short_help = true)]
     pub(crate) linger: Option<std::time::Duration>,
-    /// Get the changes of files that the host of --whole has kept after a failure
+    /// With --whole: show a directory of the host at PATH; a relative PATH alone gets a lasting one
+    #[arg(long, value_name = "PATH[=HOST_PATH]", requires = "whole", conflicts_with_all = ["fetch", "discard"])]
+    #[arg(value_hint = clap::ValueHint::DirPath, help_heading = WHERE, hide_short_help = true)]
+    pub(crate) there: Vec<String>,
+    /// With --whole: give the job the host's GPUs
+    #[arg(long, requires = "whole", help_heading = WHERE, hide_short_help = true)]
+    pub(crate) gpu: bool,
+    /// With --whole --ssh HOST: start behind this command of the host, such as 'srun -c8'
+    #[arg(long, value_name = "COMMAND", requires_all = ["whole", "ssh"], value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(help_heading = WHERE, hide_short_help = true)]
+    pub(crate) via: Option<String>,
+    /// With --whole: run here if no host takes the job
+    #[arg(long, requires = "whole", conflicts_with_all = ["confine", "fetch", "discard"])]
+    #[arg(help_heading = WHERE, hide_short_help = true)]
+    pub(crate) or_home: bool,
+    /// With --whole: get the changes of files that the host has kept after a failure
     #[arg(long, requires = "whole", conflicts_with_all = ["command", "discard"])]
     #[arg(help_heading = WHERE, hide_short_help = true)]
     fetch: bool,
@@ -366,7 +381,10 @@ impl Args {
 
     /// Returns for how long a container waits for the next job.
     pub(crate) fn linger(&self) -> anyhow::Result<std::time::Duration> {
-        self.linger.map_or_else(node::linger::of_user, Ok)
+        let of_allocation = self.via.as_ref().map(|_| std::time::Duration::ZERO);
+        self.linger
+            .or(of_allocation)
+            .map_or_else(node::linger::of_user, Ok)
     }
 
     /// Whether the user is told of long waits and idle hosts.

@@ -40,6 +40,7 @@ pub(crate) fn join(args: &Args) -> anyhow::Result<Option<Held>> {
         programs: &programs()?,
         hosts: &hosts,
         awaited,
+        via: None,
         shows_progress: args.shows_progress(),
     };
     let held = match args.jobs {

@@ -56,11 +56,11 @@ pub fn main(version: &'static str) -> ! {
         args.jobs.get_or_insert(None);
     }
     if args.whole && (args.command.is_empty() || !whole::is_within()) {
-        exit(
-            whole_job::run(&args)
-                .inspect_err(|error| eprintln!("mosexec: {error:#}"))
-                .unwrap_or(FAILED),
-        );
+        match whole_job::run(&args).inspect_err(|error| eprintln!("mosexec: {error:#}")) {
+            Ok(whole::Ran::There(code)) => exit(code),
+            Ok(whole::Ran::Not) => execute(args.command),
+            Err(_) => exit(FAILED),
+        }
     }
     let started = match args.restart.clone() {
         Some(path) => restart(&mut args, &path),
@@ -78,9 +78,13 @@ pub fn main(version: &'static str) -> ! {
     });
     let variables = baseline::variables(withheld, |name| std::env::var(name).ok());
     sys::exec::set_variables(&variables);
-    let name = args.command[0].to_string_lossy().into_owned();
-    let command: Vec<CString> = args
-        .command
+    execute(args.command)
+}
+
+/// Becomes the `command`.
+fn execute(command: Vec<std::ffi::OsString>) -> ! {
+    let name = command[0].to_string_lossy().into_owned();
+    let command: Vec<CString> = command
         .into_iter()
         .filter_map(|arg| CString::new(arg.into_vec()).ok())
         .collect();

@@ -3,23 +3,43 @@
 use anyhow::ensure;
 use node::api::job_setup::Right;
 use node::api::task::{self, Role};
+use node::project::{self, Project};
+use node::there;
+use whole::{Borrowed, Ran, Wanted, Work};
 
 use crate::args::Args;
 use crate::{confinement, proxy};
 
-/// Runs the job, and returns its exit code.
-pub(crate) fn run(args: &Args) -> anyhow::Result<i32> {
+/// Runs the job.
+pub(crate) fn run(args: &Args) -> anyhow::Result<Ran> {
     ensure!(
         !proxy::is_within_ordinary_job() && !whole::is_within(),
         "mosexec --whole works only outside of a job of mosexec: start it there"
     );
+    let wanted = args.host_of_whole()?;
+    ensure!(
+        args.via.is_none() || matches!(&wanted, Wanted::Ssh(hosts) if hosts.len() == 1),
+        "--via needs one host, on which its command runs: name only that with --ssh"
+    );
+    let project = match (args.work(), std::env::current_dir()) {
+        (Work::Command, Ok(directory)) => project::read(&directory)?,
+        _ => Project::default(),
+    };
+    let directories = there::arrange([there::parse(&args.there)?, project.there].concat())?;
     whole::run(&whole::Options {
+        via: args.via.clone(),
+        borrowed: Borrowed {
+            directories,
+            gpu: args.gpu,
+        },
+        // At home nothing would confine the job.
+        or_home: args.or_home || project.or_home && !args.confine,
         work: args.work(),
         timeout_s: args.host_timeout,
         confined: args.confine.then(|| confined(args)).transpose()?,
         command: args.command.clone(),
         environment: std::env::vars_os().collect(),
-        wanted: args.host_of_whole()?,
+        wanted,
         programs: proxy::programs()?,
         linger: args.linger()?,
         jobs: args.jobs,

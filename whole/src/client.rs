@@ -16,11 +16,14 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use protocol::messages::supervisor_setup::Borrowed;
+use sys::limits;
 
-use crate::shared::job::Work;
+use crate::shared::job::{Spec, Work};
 use crate::shared::requests::Reply;
 use crate::shared::setup::Confined;
 use crate::shared::untold;
+use crate::shared::workers::add_workers;
 pub use hosts::Wanted;
 use inherit::Inheritance;
 use running::Job;
@@ -38,6 +41,12 @@ pub struct Options {
     pub environment: Vec<(OsString, OsString)>,
     /// The host.
     pub wanted: Wanted,
+    /// The command behind which the host's side starts, such as `srun`.
+    pub via: Option<String>,
+    /// What the job has of its host.
+    pub borrowed: Borrowed,
+    /// Whether it runs at home if no host takes it.
+    pub or_home: bool,
     /// The directory of Homenode's programs.
     pub programs: PathBuf,
     /// For how long the container waits for the next job.
@@ -67,12 +76,21 @@ pub fn is_within() -> bool {
         && sys::proc_text::read("/proc/1/comm").is_ok_and(|name| name == "homenode-init\n")
 }
 
-/// Runs the job. Returns its exit code, or dies of the job's signal. Call it before there are threads.
+/// How a job has gone.
+pub enum Ran {
+    /// It has ended on a host, with this exit code.
+    There(i32),
+    /// No host has taken it. This process is as it was, and is to execute the command.
+    Not,
+}
+
+/// Runs the job. Dies of the job's signal, if that has ended by one. Call it before there are threads.
 ///
 /// # Errors
 /// Why the command has not been started, and what to do.
-pub fn run(options: &Options) -> anyhow::Result<i32> {
+pub fn run(options: &Options) -> anyhow::Result<Ran> {
     let began = Instant::now();
+    let descriptors = limits::get(0, limits::RLIMIT_NOFILE)?;
     let mut inheritance = Inheritance::take(options, None)?;
     let stats = options
         .stats
@@ -93,8 +111,18 @@ pub fn run(options: &Options) -> anyhow::Result<i32> {
             (Some(options.linger), jobs_max),
         )
     });
-    let mut job = (attempts.find_map(Result::transpose))
-        .context("the deputy of the container ends again and again: see `mosctl doctor`")??;
+    let started = (attempts.find_map(Result::transpose))
+        .context("the deputy of the container ends again and again: see `mosctl doctor`");
+    let mut job = match started.flatten() {
+        Err(error) if options.or_home => {
+            if !options.is_quiet {
+                eprintln!("mosexec: {error:#}\nmosexec: the command runs here (--or-home)");
+            }
+            limits::set(0, limits::RLIMIT_NOFILE, descriptors)?;
+            return stay(inheritance.spec).map(|()| Ran::Not);
+        }
+        started => started?,
+    };
     if options.work == Work::Keeper {
         writeln!(std::io::stdout(), "{}", job.container()?)?;
     }
@@ -121,5 +149,22 @@ pub fn run(options: &Options) -> anyhow::Result<i32> {
     if outcome.exit.status != 0 || options.verbose > 0 {
         untold::say(&outcome.hints);
     }
-    Ok(job.end_as(&outcome))
+    Ok(Ran::There(job.end_as(&outcome)))
+}
+
+/// Prepares this process for executing a `job` itself.
+fn stay(job: Spec) -> anyhow::Result<()> {
+    std::env::set_current_dir(&job.directory).context("return to the working directory")?;
+    if let Some(number) = job.jobs {
+        let mut environment = Vec::from_iter(std::env::vars_os());
+        add_workers(
+            &mut environment,
+            number.unwrap_or_else(node::resources::cpus::workers),
+        );
+        let named = environment
+            .iter()
+            .filter_map(|(name, value)| Some((name.to_str()?, value)));
+        sys::exec::set_variables(&Vec::from_iter(named));
+    }
+    Ok(())
 }

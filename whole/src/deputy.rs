@@ -84,6 +84,7 @@ pub fn serve() -> anyhow::Result<()> {
             programs,
             host,
             mut confined,
+            borrowed,
             first_job,
         },
         _,
@@ -115,7 +116,7 @@ pub fn serve() -> anyhow::Result<()> {
             confined,
             route,
         };
-        launch::launch(&setup, &programs).map(|launched| (setup, launched))
+        launch::launch(&setup, &programs, borrowed).map(|launched| (setup, launched))
     };
     let (setup, launched) = match history {
         Some(history) => history.list_during(&mut mirror, reach_host)?,

@@ -7,6 +7,7 @@ mod files;
 mod fuse;
 mod jobs;
 mod keeper;
+mod loan;
 mod network;
 mod processes;
 mod questions;
@@ -30,7 +31,7 @@ use crate::shared::wire::{self, ToHome, ToHost};
 use crate::shared::{clock, threads};
 use calls::locks::Locks;
 use calls::output_locks::OutputLocks;
-use calls::{acl, lock_calls, output_locks, owners, pids};
+use calls::{acl, lock_calls, output_locks, owners, pids, points};
 use container::Container;
 use fifos::Fifos;
 use files::opens::Opens;
@@ -41,6 +42,7 @@ use files::{Files, chunks, log_sender, prefetch, watchers};
 use fuse::kernel;
 use jobs::{Jobs, Order};
 use keeper::Keeper;
+use loan::Loan;
 use network::Network;
 use processes::Processes;
 use questions::Questions;
@@ -96,7 +98,8 @@ pub fn run(
         uid: setup.uid,
         gid: setup.gid,
     };
-    let mut container = Container::start(ids)?;
+    let loan = Loan::take(&setup.borrowed, setup.storage.lent.as_ref())?;
+    let mut container = Container::start(ids, &loan)?;
     sys::privileges::drop_all().context("drop the capabilities")?;
     limits::raise(0, limits::RLIMIT_NOFILE, limits::UNLIMITED)
         .context("raise the limit of open files")?;
@@ -111,7 +114,7 @@ pub fn run(
         bail!("home has begun with an unexpected message");
     };
     let home = Outbox::start(sender)?;
-    let files = Arc::new(Files::new(&welcome, &setup.storage, &home)?);
+    let files = Arc::new(Files::new(&welcome, setup, &home)?);
     kernel::connect(&files, container.take_root()?, ids)?;
     prefetch::start(&files)?;
     let saver = Arc::new(Saver::new(&files, Shelf::new(setup, welcome.identity)));
@@ -173,6 +176,7 @@ pub fn run(
         libc::SYS_mmap => own.files.mappings.serve(call),
         libc::SYS_inotify_add_watch => watchers::serve(call, &own.files),
         _ => (acl::serve(call, &own.files).or_else(|| owners::serve(call, ids, &namespace)))
+            .or_else(|| points::serve(call, &loan))
             .unwrap_or_else(|| own.network.serve(call)),
     })?;
     log_sender::start(&services, log)?;

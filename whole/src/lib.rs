@@ -30,11 +30,12 @@ mod histories;
 pub mod host;
 mod shared;
 
+pub use protocol::messages::supervisor_setup::Borrowed;
 pub use shared::job::Work;
 pub use shared::requests::{Container, Description, containers};
 pub use shared::setup::{Confined, DEPUTY};
 
 pub use client::tasks::{keep, stand_for};
-pub use client::{Options, Wanted, is_within, run};
+pub use client::{Options, Ran, Wanted, is_within, run};
 pub use deputy::serve;
 pub use shared::wire;

@@ -13,6 +13,7 @@
 //! | jobs | `console` | signals and the terminal, between mosexec and the leader |
 //! | | `pty` | a pseudoterminal that stands for a distant one |
 //! | | `job` | a job, and how it has ended |
+//! | | `workers` | the variables of `-j` |
 //! | | `setup` | what a deputy is started with |
 //! | after a failure | `untold` | messages that wait for a mosexec |
 //! | | `journal` | the files that are incomplete |
@@ -47,6 +48,7 @@ pub(crate) mod timed;
 pub(crate) mod untold;
 pub(crate) mod view;
 pub mod wire;
+pub(crate) mod workers;
 
 /// Returns a path that leads to an open file, for calls that take no descriptor.
 pub(crate) fn by_proc(fd: &impl std::os::fd::AsRawFd) -> std::path::PathBuf {

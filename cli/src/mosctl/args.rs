@@ -81,6 +81,15 @@ pub(crate) enum Verb {
         /// Only those on this host
         host: Option<String>,
     },
+    /// Show the lasting directories of mosexec --there on your ssh hosts
+    There {
+        /// Remove the directory with this PATH or DIRECTORY, with all its files
+        #[arg(long, value_name = "PATH")]
+        remove: Vec<PathBuf>,
+        /// Ask these hosts instead of the usual ones
+        #[arg(long, value_name = "[USER@]HOST,...", value_delimiter = ',', value_parser = node::ssh_hosts::check)]
+        ssh: Vec<String>,
+    },
     /// Show recent events: joins, moves, errors
     Events {
         /// Keep printing new events

@@ -10,12 +10,16 @@ use super::args::{Cli, Verb};
 pub(super) fn connect(cli: &Cli) -> anyhow::Result<Option<Held>> {
     let is_about_nodes = matches!(
         cli.command,
-        Verb::Nodes { names: false } | Verb::Cores | Verb::Cache { .. } | Verb::Doctor
+        Verb::Nodes { names: false }
+            | Verb::Cores
+            | Verb::Cache { .. }
+            | Verb::There { .. }
+            | Verb::Doctor
     );
-    let hosts = if is_about_nodes && cli.config.is_none() {
-        node::ssh_hosts::listed()?
-    } else {
-        Vec::new()
+    let hosts = match &cli.command {
+        Verb::There { ssh, .. } if !ssh.is_empty() => ssh.clone(),
+        _ if is_about_nodes && cli.config.is_none() => node::ssh_hosts::listed()?,
+        _ => Vec::new(),
     };
     if hosts.is_empty() {
         return Ok(None);
@@ -30,6 +34,7 @@ pub(super) fn connect(cli: &Cli) -> anyhow::Result<Option<Held>> {
         programs: &programs,
         hosts: &hosts,
         awaited,
+        via: None,
         shows_progress: false,
     };
     let held = login.private()?;

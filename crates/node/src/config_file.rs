@@ -35,7 +35,11 @@ impl Allow {
     }
 }
 
-fn absolute<'de, D: Deserializer<'de>>(value: D) -> Result<Vec<PathBuf>, D::Error> {
+/// Reads a list of paths that begin with `/` or `~/`.
+///
+/// # Errors
+/// One does not.
+pub fn absolute<'de, D: Deserializer<'de>>(value: D) -> Result<Vec<PathBuf>, D::Error> {
     let checked = |path: &PathBuf| {
         let absolute = Some(below_home(path)).filter(|path| path.is_absolute());
         absolute

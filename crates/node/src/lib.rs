@@ -11,6 +11,9 @@
 //! | `api/server.rs` | a thread for each connection, within bounds |
 //! | `api/paths.rs` | directories and sockets |
 //! | `config_file.rs` | reading the configuration, and its allowances for confined jobs |
+//! | `project.rs` | the settings of a project for whole jobs |
+//! | `there.rs` | what the option `--there` means |
+//! | `lasting.rs` | the directories that a host keeps for projects |
 //! | `ssh_hosts.rs` | the user's list of ssh hosts |
 //! | `lacks.rs` | what a node can lack, with the remedy |
 //! | `compilers.rs` | which file a compiler works on |
@@ -35,15 +38,18 @@ pub mod config_file;
 pub mod history;
 pub mod host_timeout;
 pub mod lacks;
+pub mod lasting;
 pub mod linger;
 pub mod listen;
 pub mod privacy;
 pub mod probes;
 pub mod progress;
+pub mod project;
 pub mod release;
 pub mod resources;
 pub mod ssh_hosts;
 pub mod supervisor_process;
+pub mod there;
 pub mod token_pipes;
 pub mod tools;
 pub mod watches;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use node::api::daemon::Cached;
-use protocol::messages::supervisor_setup::{RuntimeSetup, Storage};
+use protocol::messages::supervisor_setup::{Lent, RuntimeSetup, Storage};
 use protocol::transport::key_bytes::to_hex;
 use sys::thread::lock;
 
@@ -40,6 +40,10 @@ pub(crate) fn storage(daemon: &Daemon, home: &Member, setup: &RuntimeSetup) -> S
         bytes_max: bytes_max(daemon),
         only_public: true,
         unsent: name.filter(|_| saves).map(|name| unsent(daemon, &name)),
+        lent: (!matches!(daemon.purpose, Purpose::SshHost(_))).then(|| Lent {
+            directories: daemon.config.guests.lend.clone(),
+            gpu: daemon.config.guests.gpu,
+        }),
     }
 }
 

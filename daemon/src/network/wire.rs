@@ -64,6 +64,8 @@ pub(crate) enum Question {
     },
     /// Does the runtime with this pid still live?
     HasRuntime(u32),
+    /// Asks an ssh host for its lasting directories. It removes those with these names.
+    Lasting(Vec<String>),
 }
 
 /// Facts about a daemon.
@@ -109,6 +111,8 @@ pub(crate) enum Answer {
     },
     /// To [`Question::HasRuntime`].
     HasRuntime(bool),
+    /// To [`Question::Lasting`].
+    Lasting(Vec<node::lasting::Lasting>),
 }
 
 /// Introduction of a new node.

@@ -51,6 +51,8 @@ pub(super) struct Ssh {
     pub(super) began: Instant,
     /// The time that the host's shell has taken to answer, once it has.
     pub(super) login_time: Cell<Option<Duration>>,
+    /// Whether the command of `--via` has been started.
+    has_queued: Cell<bool>,
     /// Bytes of the programs that have arrived there.
     uploaded: Cell<Option<usize>>,
     prompts: Option<Prompts>,
@@ -115,6 +117,7 @@ impl Ssh {
             has_prompted: false.into(),
             began: Instant::now(),
             login_time: Cell::default(),
+            has_queued: false.into(),
             uploaded: Cell::default(),
             prompts,
             farewell: None,
@@ -126,6 +129,9 @@ impl Ssh {
             (ends.context("ssh has no pipes")?, Arc::clone(&ssh.said));
         sys::thread::spawn("ssh-errors", sys::thread::SMALL_STACK_BYTES, move || {
             each_line(errors, |line| {
+                if line.trim_ascii().is_empty() {
+                    return;
+                }
                 let mut said = lock(&said);
                 said.lines.push(shown(String::from_utf8_lossy(line).trim()));
                 let surplus = said.lines.len().saturating_sub(LINES_MAX);
@@ -150,6 +156,31 @@ impl Ssh {
     /// Returns how many bytes of the programs the host has received, if it has asked for them.
     pub(super) fn uploaded(&self) -> Option<usize> {
         self.uploaded.get()
+    }
+
+    /// Has the shell start another behind the command `via`, for the home with this `key`.
+    pub(super) async fn queue(
+        &self,
+        pipes: &mut Pipes,
+        key: PublicKey,
+        via: &str,
+    ) -> anyhow::Result<bool> {
+        let via = via.replace('\'', r"'\''");
+        let script = format!("{{\nkey={key} via='{via}'\n{}}}\n", include_str!("via.sh"));
+        // If ssh has ended, the next line shows it.
+        let _ = pipes.output.write_all(script.as_bytes()).await;
+        self.has_queued
+            .set(next_line(&mut pipes.input, key).await.is_some());
+        if self.has_queued.get() {
+            Ok(true)
+        } else {
+            self.fail().await
+        }
+    }
+
+    /// Whether that command has not started its shell yet.
+    pub(super) fn is_queued(&self) -> bool {
+        self.has_queued.get() && self.login_time.get().is_none()
     }
 
     /// Has the shell start `part` of the daemon for the home with this `key`, as its host `number`. Returns `false` if there is none to resume.
@@ -221,6 +252,9 @@ impl Ssh {
     pub(super) async fn fail(&self) -> anyhow::Result<bool> {
         let (cause, host) = (self.cause().await, &self.host);
         match () {
+            () if self.is_queued() => {
+                bail!("{cause}: check that the command of --via runs `true` there")
+            }
             () if self.is_denied() && !self.may_prompt => bail!(
                 "{cause}; without a terminal ssh cannot ask for a password: install a key with `ssh-copy-id {host}`"
             ),
@@ -363,14 +397,19 @@ impl Ssh {
 
     /// Shows what it has said on the terminal: it may be waiting for a touch of a key, or a visit of a web page.
     pub(super) fn show_messages(&self) {
-        let mut said = lock(&self.said);
-        if said.unseen > 0
-            && let Some(mut terminal) = terminal()
-        {
-            let first = said.lines.len() - std::mem::take(&mut said.unseen);
+        if let Some(mut terminal) = terminal() {
             // The terminal may be gone.
-            let _ = writeln!(terminal, "{}", said.lines[first..].join("\n"));
+            self.take_messages()
+                .iter()
+                .for_each(|line| _ = writeln!(terminal, "{line}"));
         }
+    }
+
+    /// Returns the lines that the user has not seen.
+    pub(super) fn take_messages(&self) -> Vec<String> {
+        let mut said = lock(&self.said);
+        let first = said.lines.len() - std::mem::take(&mut said.unseen);
+        said.lines[first..].to_vec()
     }
 }
 

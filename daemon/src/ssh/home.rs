@@ -49,6 +49,10 @@ const LOGIN_EVERY: Duration = Duration::from_secs(7);
 pub(crate) struct Hosts {
     all: Vec<Host>,
     awaited: Awaited,
+    /// The command behind which their daemons start. Each login takes an allocation, so none is made twice.
+    via: Option<String>,
+    /// What that command has said, and the job has not heard.
+    notices: Mutex<Vec<String>>,
     /// Whether the job was started in the foreground of a terminal, and whether long waits are shown there.
     has_terminal: bool,
     shows_progress: bool,
@@ -182,6 +186,8 @@ pub(super) fn run(job: &SshJob) -> anyhow::Result<()> {
     let hosts = Hosts {
         all,
         awaited,
+        via: job.via.clone(),
+        notices: Mutex::default(),
         has_terminal,
         shows_progress: job.shows_progress,
         last_logins,
@@ -303,7 +309,7 @@ impl Hosts {
                 ),
             );
             let is_over = || self.is_over.load(SeqCst);
-            if !is_down || self.wait(LOGIN_EVERY, is_over) {
+            if !is_down || self.via.is_some() || self.wait(LOGIN_EVERY, is_over) {
                 return host.is_given_up.store(true, SeqCst);
             }
             // A daemon that lingers leaves the host alone.

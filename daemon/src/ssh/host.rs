@@ -37,6 +37,17 @@ use crate::{Daemon, Purpose, api, block_on};
 const HANDED_WITHIN: Duration = Duration::from_secs(2);
 /// Longest wait for runtimes to end by themselves after their job.
 const RUNTIMES_END_WITHIN: Duration = Duration::from_secs(1);
+/// Longest wait for containers to save their changes, where the end of this daemon is the end of an allocation.
+const SAVED_WITHIN: Duration = Duration::from_mins(1);
+
+/// What follows the loss of the connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Loss {
+    /// Home makes another.
+    Awaited,
+    /// The job is over: another login would not lead into the same allocation.
+    Final,
+}
 
 /// The way to home.
 pub(crate) struct Home {
@@ -74,7 +85,7 @@ fn say(home: PublicKey, word: &str) -> io::Result<()> {
 }
 
 /// Runs the daemon for the home with this key, of which it is host `number`.
-pub(super) fn run(home: PublicKey, number: &str) -> anyhow::Result<()> {
+pub(super) fn run(home: PublicKey, number: &str, loss: Loss) -> anyhow::Result<()> {
     api::hold_signals()?;
     let bundle = std::env::current_dir().context("find the working directory")?;
     // The limits for guests that the user has configured here apply.
@@ -152,14 +163,21 @@ pub(super) fn run(home: PublicKey, number: &str) -> anyhow::Result<()> {
             }
         };
         tokio::select! {
-            is_over = keep(&tunnel, streams, arrived) => is_over,
+            is_over = keep(&tunnel, streams, arrived, loss) => is_over,
             () = stays_away => Ok(false),
             () = end.notified() => Ok(false),
         }
     });
     // Otherwise a runtime ends with its lanes. Direct ones may outlast the tunnel.
-    if matches!(is_over, Ok(true)) {
+    if matches!(is_over, Ok(true)) || loss == Loss::Final {
         end_runtimes(&daemon);
+    }
+    let since = Instant::now();
+    while loss == Loss::Final
+        && !lock(&daemon.runtimes).is_empty()
+        && since.elapsed() < SAVED_WITHIN
+    {
+        std::thread::sleep(Duration::from_millis(10));
     }
     remove_unused_beside(&bundle);
     is_over.map(drop)
@@ -215,6 +233,7 @@ async fn keep(
     tunnel: &Arc<Tunnel>,
     mut streams: Streams,
     mut arrived: mpsc::Receiver<Handed>,
+    loss: Loss,
 ) -> anyhow::Result<bool> {
     let (bye, mut has_begun, mut _waiting) = (Notify::new(), false, None);
     loop {
@@ -227,7 +246,7 @@ async fn keep(
             };
             tunnel.carry(&mut pipes, hear).await?;
             // A job that is over before its login has no tunnel to say so.
-            if has_begun {
+            if has_begun && loss == Loss::Awaited {
                 std::future::pending::<()>().await;
             }
             Ok(true)

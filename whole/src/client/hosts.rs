@@ -146,14 +146,24 @@ fn log_in(options: &Options, hosts: &[String]) -> anyhow::Result<(Held, Status)>
     let login = Login {
         programs: &options.programs,
         hosts,
-        awaited: Awaited::Named,
+        awaited: if options.or_home {
+            Awaited::Reachable
+        } else {
+            Awaited::Named
+        },
+        via: options.via.as_deref(),
         shows_progress: options.shows_progress,
     };
     let held = login.shared(Duration::ZERO)?;
+    let status = Client::of_job(Some(&held.name))?.status()?;
+    ensure!(
+        status.nodes.len() > 1 || held.warnings.is_empty(),
+        "{}",
+        held.warnings.join("\nmosexec: ")
+    );
     held.warnings
         .iter()
         .for_each(|warning| eprintln!("mosexec: {warning}"));
-    let status = Client::of_job(Some(&held.name))?.status()?;
     Ok((held, status))
 }
 
@@ -259,6 +269,10 @@ impl Room {
 
 /// Returns the names that the socket for a host may have. Jobs share a container only if they run the same programs with the same rights.
 fn names(options: &Options, host: &str, way: &str) -> anyhow::Result<Vec<String>> {
+    // An allocation is shared only by jobs that ask for it to linger.
+    if options.via.is_some() && options.linger.is_zero() {
+        return Ok(Vec::new());
+    }
     // A grant belongs to a file, not to its name. The devices are the container's own.
     let grants = options.confined.as_ref().map(|confined| {
         let of_files = confined
@@ -270,7 +284,18 @@ fn names(options: &Options, host: &str, way: &str) -> anyhow::Result<Vec<String>
         (Vec::from_iter(inodes), confined.net, std::env::temp_dir())
     });
     let surroundings = linger::surroundings(&options.programs)?;
-    let all = format!("{:?}", (host, way, surroundings, grants, options.timeout_s));
+    let all = format!(
+        "{:?}",
+        (
+            host,
+            way,
+            surroundings,
+            grants,
+            options.timeout_s,
+            &options.via,
+            &options.borrowed
+        )
+    );
     let digest = blake3::hash(all.as_bytes()).to_hex();
     Ok((0..NAMES)
         .map(|number| format!("{}-{number}", &digest[..32]))
@@ -320,6 +345,7 @@ fn start_or_join(
             programs: options.programs.clone(),
             host: host.to_owned(),
             confined: options.confined.clone(),
+            borrowed: options.borrowed.clone(),
             first_job: Box::new(job.clone()),
         };
         let of_host = |error| anyhow!("--whole on {host}: {error:#}");

@@ -10,11 +10,13 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::sys::socket::{SockType, UnixAddr, getsockname, getsockopt, sockopt};
+use protocol::messages::supervisor_setup::There;
 use sys::proc_text::{self, fdinfo::FdInfo, stat::Field};
 use sys::{limits, process};
 
 use super::terminal::Terminal;
 use super::{Options, jobserver};
+use crate::shared::by_proc;
 use crate::shared::job::{Channel, FILES_MAX, Inherited, Source, Spec, WORD_BYTES_MAX};
 use crate::shared::view::is_of_container;
 
@@ -46,6 +48,8 @@ struct Open {
     file: File,
     meta: Metadata,
     flags: i32,
+    /// Whether a directory of the host hides its path in the job.
+    is_hidden: bool,
 }
 
 impl Inheritance {
@@ -59,7 +63,8 @@ impl Inheritance {
             .map(|kind| limits::get(0, kind).map(|limit| (limit.soft, limit.hard)))
             .collect::<Result<_, _>>()?;
         limits::raise(0, limits::RLIMIT_NOFILE, limits::UNLIMITED)?;
-        let (mut open, originals) = open_files().context("examine the inherited descriptors")?;
+        let (mut open, originals) = open_files(&options.borrowed.directories)
+            .context("examine the inherited descriptors")?;
         let mut environment = options.environment.clone();
         let taken = Vec::from_iter(open.iter().flat_map(|open| open.numbers.clone()));
         let tokens =
@@ -206,7 +211,7 @@ fn directory() -> anyhow::Result<PathBuf> {
 }
 
 /// Returns the inherited files, and their descriptors but for the standard ones. All stay open in the next program.
-fn open_files() -> std::io::Result<(Vec<Open>, Vec<ManuallyDrop<OwnedFd>>)> {
+fn open_files(lent: &[There]) -> std::io::Result<(Vec<Open>, Vec<ManuallyDrop<OwnedFd>>)> {
     let own = std::process::id().cast_signed();
     let is_inherited = |fd: &i32| {
         FdInfo::of(own, *fd)
@@ -228,6 +233,8 @@ fn open_files() -> std::io::Result<(Vec<Open>, Vec<ManuallyDrop<OwnedFd>>)> {
             numbers: vec![number],
             meta: file.metadata()?,
             flags: fcntl(&file, FcntlArg::F_GETFL)?,
+            is_hidden: fs::read_link(by_proc(&file))
+                .is_ok_and(|path| lent.iter().any(|there| path.starts_with(&there.path))),
             file,
         };
         match all.iter_mut().find(|other| other.is_same(&open)) {
@@ -270,6 +277,7 @@ impl Open {
             && (self.flags & libc::O_ACCMODE == libc::O_RDONLY
                 || may(nix::unistd::AccessFlags::W_OK));
         (is_it
+            && !self.is_hidden
             && is_permitted
             && (self.meta.is_file() || self.meta.is_dir())
             && !is_of_container(&path))

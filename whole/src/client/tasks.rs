@@ -27,6 +27,9 @@ fn options(work: Work, command: Vec<OsString>) -> Options {
         command,
         environment: Vec::new(),
         wanted: Wanted::Usual,
+        via: None,
+        borrowed: Default::default(),
+        or_home: false,
         programs: PathBuf::new(),
         linger: Duration::ZERO,
         timeout_s: None,
@@ -49,14 +52,18 @@ pub fn keep(keeper: Keeper, programs: PathBuf) -> anyhow::Result<i32> {
         Some(cluster) => Wanted::Reached(keeper.host, cluster.daemon),
         None => Wanted::Embedded(keeper.host.parse()?),
     };
-    super::run(&Options {
+    let ran = super::run(&Options {
         wanted,
         programs,
         environment: std::env::vars_os().collect(),
         linger: keeper.linger,
         timeout_s: keeper.timeout_s,
         ..options(Work::Keeper, vec![keeper.command.into()])
-    })
+    });
+    match ran? {
+        super::Ran::There(code) => Ok(code),
+        super::Ran::Not => anyhow::bail!("no host has taken the keeper"),
+    }
 }
 
 /// Runs a `task` on its host and returns its exit code, or dies of its signal. If it cannot run there, this process

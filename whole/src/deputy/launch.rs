@@ -17,7 +17,7 @@ use node::api::job_daemon::{self, Held};
 use node::api::lanes::Taker;
 use node::api::server::{Serving, serve_each};
 use node::{listen, supervisor_process};
-use protocol::messages::supervisor_setup::{ByDaemon, RuntimeSetup};
+use protocol::messages::supervisor_setup::{Borrowed, ByDaemon, RuntimeSetup};
 use protocol::transport::key_bytes::{random_bytes, to_hex};
 use protocol::{Closer, Kind, Lane, LaneError, LastingLanes, Receiver, Secret, Sender};
 use sys::thread::SMALL_STACK_BYTES;
@@ -75,7 +75,11 @@ struct Door {
     admitted: AtomicUsize,
 }
 
-pub(super) fn launch(setup: &Setup, programs: &Path) -> anyhow::Result<Launched> {
+pub(super) fn launch(
+    setup: &Setup,
+    programs: &Path,
+    borrowed: Borrowed,
+) -> anyhow::Result<Launched> {
     let name = setup.route.way.daemon();
     let daemon = name
         .map(|name| job_daemon::hold(name)?.context("the daemon that runs ssh has ended"))
@@ -106,6 +110,7 @@ pub(super) fn launch(setup: &Setup, programs: &Path) -> anyhow::Result<Launched>
         version: cluster::load::JOBS_VERSION,
         by_daemon: taker.as_ref().map(|_| ByDaemon { port: 0, id }),
         whole: Some(wire::VERSION),
+        borrowed,
         timeout_s: setup.route.timeout_s,
         ..RuntimeSetup::new(
             listener.local_addr()?,

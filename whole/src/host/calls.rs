@@ -8,6 +8,7 @@ pub(super) mod locks;
 pub(super) mod output_locks;
 pub(super) mod owners;
 pub(super) mod pids;
+pub(super) mod points;
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -40,7 +41,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 const IDLE_MAX: usize = 3;
 
 /// Installs the filter in this process, for all its descendants, whose user has these `ids`. Returns the descriptor for [`serve`].
-pub(super) fn trap(ids: Ids) -> io::Result<OwnedFd> {
+pub(super) fn trap(ids: Ids, loan: &super::loan::Loan) -> io::Result<OwnedFd> {
     let always = [libc::SYS_bind, libc::SYS_listen, libc::SYS_connect];
     let always = always.map(|nr| (nr, When::Always, Action::Notify));
     let [locks, locks_of_i386] = lock_calls::rows();
@@ -68,6 +69,7 @@ pub(super) fn trap(ids: Ids) -> io::Result<OwnedFd> {
     .chain(locks)
     .chain(owners::rows(ids))
     .chain(acl::rows())
+    .chain(points::rows(loan))
     .chain(refused);
     watch::install_rows(&Vec::from_iter(native), &locks_of_i386)
 }

@@ -24,6 +24,7 @@ use sys::thread::lock;
 use super::files::Files;
 use super::files::shared_memory::Layers;
 use super::fuse::kernel::{self, Mounted};
+use super::loan::Loan;
 use crate::shared::local;
 use crate::shared::wire::Welcome;
 use init::{FromInit, ToInit};
@@ -68,7 +69,7 @@ fn mounted(root: NodeId, is_read_only: bool, files: Vec<OwnedFd>) -> Option<Moun
 
 impl Container {
     /// Makes the namespaces, in which this user has the ids `inside`, and mounts a FUSE file system there.
-    pub(super) fn start(inside: Ids) -> anyhow::Result<Container> {
+    pub(super) fn start(inside: Ids, loan: &Loan) -> anyhow::Result<Container> {
         let refused = |error: io::Error| {
             anyhow!(
                 "make namespaces: {error}{}",
@@ -85,7 +86,7 @@ impl Container {
             Side::Parent(pid) => pid,
             Side::Child => {
                 drop(socket);
-                process::exit_now(init::run(&of_init, inside))
+                process::exit_now(init::run(&of_init, inside, loan))
             }
         };
         drop(of_init);
@@ -160,9 +161,11 @@ impl Container {
         let state = lock(&files.state);
         let describe = |mount: &Mount| {
             let is_directory = state.replica.attr(mount.node).ok()?.kind == Kind::Directory;
+            let path =
+                Some(state.replica.path(mount.node)).filter(|path| !files.points.hides(path))?;
             Some(Wanted {
                 mount: *mount,
-                path: state.replica.path(mount.node).into(),
+                path: path.into(),
                 is_directory,
             })
         };

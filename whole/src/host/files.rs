@@ -26,13 +26,14 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock, RwLock};
 use std::time::{Duration, Instant};
 
 use foldhash::{HashMap, HashSet};
-use protocol::messages::supervisor_setup::Storage;
+use protocol::messages::supervisor_setup::RuntimeSetup;
 use protocol::window::{Requests, Sent};
 use replica::{Effect, NodeId, Refusal, Replica, Request, Seq, SpoolId};
 use sys::thread::lock;
 
 use super::fifos::Fifos;
 use super::fuse::kernel::Kernel;
+use super::fuse::points::Points;
 use crate::shared::outbox::Outbox;
 use crate::shared::timed::Timed;
 use crate::shared::wire::{ToHome, Welcome};
@@ -60,6 +61,7 @@ pub(super) struct Files {
     pub(super) kernel: Kernel,
     pub(super) mappings: Mappings,
     pub(super) stale: Stale,
+    pub(super) points: Points,
     pub(super) watchers: Watchers,
     pub(super) actors: actors::Actors,
     pub(super) fifos: OnceLock<Fifos>,
@@ -110,9 +112,10 @@ pub(super) struct State {
 impl Files {
     pub(super) fn new(
         welcome: &Welcome,
-        storage: &Storage,
+        setup: &RuntimeSetup,
         home: &Arc<Outbox<ToHome>>,
     ) -> anyhow::Result<Files> {
+        let storage = &setup.storage;
         let chunks = Chunks::new(storage, welcome.identity, home);
         let state = State {
             replica: Replica::new(welcome.root.clone(), welcome.device),
@@ -139,6 +142,7 @@ impl Files {
             kernel: Kernel::default(),
             mappings: Mappings::default(),
             stale: Stale::default(),
+            points: Points::new(&setup.borrowed.directories),
             watchers: Watchers::default(),
             actors: actors::Actors::default(),
             fifos: OnceLock::new(),
@@ -158,6 +162,12 @@ impl Files {
         for effect in state.replica.take_effects() {
             match effect {
                 Effect::Unspool(id) => unused.extend(state.spools.remove(&id)),
+                // The kernel would detach the mount.
+                Effect::StaleName(place)
+                    if self
+                        .points
+                        .find(&state.replica, place.dir, place.name.as_os_str())
+                        .is_some() => {}
                 stale => self.stale.add(stale),
             }
         }

@@ -3,7 +3,9 @@
 
 mod attributes;
 pub(super) mod kernel;
+mod listing;
 mod names;
+pub(super) mod points;
 mod writes;
 
 use std::ffi::OsStr;
@@ -42,8 +44,6 @@ const WANTED: [InitFlags; 7] = [
     // Otherwise the kernel asks for `security.capability` before each write.
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
 ];
-/// The offsets of `.` and `..` precede those of a listing.
-const DOTS: u64 = 2;
 
 /// Answers the requests of one connection.
 pub(super) struct Server {
@@ -152,6 +152,9 @@ impl Server {
         done: impl FnOnce(Result<Stat, i32>, Duration) + Send + 'static,
     ) {
         let (id, files) = (self.node(ino), Arc::clone(&self.files));
+        if let Some(stat) = files.points.stat(id) {
+            return done(Ok(stat), FOREVER);
+        }
         stale::pass_fence(&self.files, id, move |is_open| {
             let lasts = if is_open { FOREVER } else { Duration::ZERO };
             files.serve(
@@ -506,18 +509,9 @@ impl fuser::Filesystem for Server {
     ) {
         // No entry is smaller than 32 bytes.
         let (dir, count) = (self.node(ino), reply.remaining_capacity() / 32);
+        let files = Arc::clone(&self.files);
         let list = move |replica: &mut Replica| {
-            let parent = replica.place(dir).map_or(dir, |place| place.dir);
-            let dots = [(1, None, dir), (2, None, parent)]
-                .into_iter()
-                .skip(offset as usize);
-            let named = replica
-                .list(dir, offset.saturating_sub(DOTS))?
-                .map(|(position, name, id)| (position + DOTS, Some(name.clone()), id));
-            let entries = dots
-                .chain(named)
-                .filter_map(|(offset, name, id)| Some((offset, name, replica.stat(id).ok()?)));
-            Ok(Vec::from_iter(entries.take(count)))
+            listing::entries((replica, &files.points), dir, offset, count)
         };
         self.files.serve(list, |result| match result {
             Ok(entries) => {
@@ -550,6 +544,9 @@ impl fuser::Filesystem for Server {
     }
 
     fn getxattr(&self, _: &Request, ino: INodeNo, name: &OsStr, room: u32, reply: ReplyXattr) {
+        if self.files.points.stat(self.node(ino)).is_some() {
+            return reply.error(Errno::ENODATA);
+        }
         let value = self.at_once(|replica| {
             let value = replica
                 .attr(self.node(ino))?
@@ -563,6 +560,9 @@ impl fuser::Filesystem for Server {
     }
 
     fn listxattr(&self, _: &Request, ino: INodeNo, room: u32, reply: ReplyXattr) {
+        if self.files.points.stat(self.node(ino)).is_some() {
+            return answer_xattr(reply, room, Ok(Vec::new()));
+        }
         let names = self.at_once(|replica| {
             Ok(replica
                 .attr(self.node(ino))?

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use confine::grants::Grant;
+use protocol::messages::supervisor_setup::Borrowed;
 use serde::{Deserialize, Serialize};
 
 use super::job::Spec;
@@ -25,6 +26,7 @@ pub(crate) struct Intent {
     pub(crate) programs: PathBuf,
     pub(crate) host: String,
     pub(crate) confined: Option<Confined>,
+    pub(crate) borrowed: Borrowed,
     pub(crate) first_job: Box<Spec>,
 }
 

@@ -134,6 +134,11 @@ pub enum Request {
         /// Empty it first.
         clear: bool,
     },
+    /// The lasting directories of the ssh hosts.
+    Lasting {
+        /// The names of those that are to be removed.
+        unwanted: Vec<String>,
+    },
     /// Test the connections with all other nodes.
     Examine,
     /// Asks for the guests of other nodes' jobs that run here.
@@ -179,6 +184,10 @@ pub enum Reply {
     Events(Vec<Event>),
     /// To [`Request::Cache`].
     Cache(Vec<Cached>),
+    /// To [`Request::Lasting`].
+    Lasting(Vec<crate::lasting::Lasting>),
+    /// A line for the user, before the reply to [`Request::Hold`].
+    Notice(String),
     /// To [`Request::Examine`]: each other node.
     Examined(Vec<Link>),
     /// To [`Request::Web`].
@@ -556,14 +565,19 @@ impl Client {
     ) -> anyhow::Result<(Reply, BufReader<UnixStream>)> {
         json_line::write(&self.0, request).context("ask the node daemon")?;
         let mut reader = BufReader::new(self.0);
-        let mut reply = String::new();
-        Read::take(&mut reader, LINE_BYTES_MAX)
-            .read_line(&mut reply)
-            .context("read the reply of the node daemon")?;
-        ensure!(!reply.is_empty(), "the node daemon has ended");
-        let reply = serde_json::from_str::<Result<Reply, String>>(&reply)
-            .unwrap_or_else(|_| Err(NOT_UNDERSTOOD.to_owned()));
-        Ok((reply.map_err(release::explained)?, reader))
+        loop {
+            let mut reply = String::new();
+            Read::take(&mut reader, LINE_BYTES_MAX)
+                .read_line(&mut reply)
+                .context("read the reply of the node daemon")?;
+            ensure!(!reply.is_empty(), "the node daemon has ended");
+            let reply = serde_json::from_str::<Result<Reply, String>>(&reply)
+                .unwrap_or_else(|_| Err(NOT_UNDERSTOOD.to_owned()));
+            match reply.map_err(release::explained)? {
+                Reply::Notice(line) => eprintln!("{line}"),
+                reply => return Ok((reply, reader)),
+            }
+        }
     }
 
     /// Asks for the cores of a job that may use these `nodes`, or all.

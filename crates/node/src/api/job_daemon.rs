@@ -106,6 +106,8 @@ pub struct SshJob {
     pub hosts: Vec<String>,
     /// Those for which [`hold`] waits.
     pub awaited: Awaited,
+    /// The command of a host behind which its daemon starts.
+    pub via: Option<String>,
     /// Whether a long wait for them is shown on the terminal.
     pub shows_progress: bool,
     /// For how long its logins wait for the next job; `None`: they serve no other.

@@ -42,6 +42,18 @@ pub fn state() -> PathBuf {
 /// File in the state directory that names the machine whose daemon runs, or ran, with it.
 pub const OWNER: &str = "lock";
 
+/// Returns the directory for what this user's whole jobs keep on a host.
+pub fn state_of_user() -> Option<PathBuf> {
+    let absolute = |name| {
+        std::env::var_os(name)
+            .map(PathBuf::from)
+            .filter(|path| path.is_absolute())
+    };
+    let state =
+        absolute("XDG_STATE_HOME").or_else(|| Some(absolute("HOME")?.join(".local/state")))?;
+    Some(state.join("homenode"))
+}
+
 /// Content of [`OWNER`] on this machine: the host's name, and the number of its installation.
 pub fn machine() -> String {
     let id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();

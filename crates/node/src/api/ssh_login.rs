@@ -25,6 +25,8 @@ pub struct Login<'a> {
     pub hosts: &'a [String],
     /// Those for which the job waits.
     pub awaited: Awaited,
+    /// The command of a host behind which its daemon starts. No other job shares such a login.
+    pub via: Option<&'a str>,
     /// Whether a long wait for them is shown on the terminal.
     pub shows_progress: bool,
 }
@@ -45,7 +47,7 @@ impl Login<'_> {
     /// # Errors
     /// As [`Login::private`].
     pub fn shared(&self, linger: Duration) -> anyhow::Result<Held> {
-        if linger::is_ssh_relative() {
+        if linger::is_ssh_relative() || self.via.is_some() {
             return self.private();
         }
         let digest = self.digest()?;
@@ -66,6 +68,7 @@ impl Login<'_> {
             socket: name.to_owned(),
             hosts: self.hosts.to_vec(),
             awaited: self.awaited,
+            via: self.via.map(str::to_owned),
             shows_progress: self.shows_progress,
             linger,
         };

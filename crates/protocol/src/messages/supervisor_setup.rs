@@ -4,6 +4,7 @@
 //! added, with a default that is not sent, and unknown ones are ignored.
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
@@ -77,6 +78,9 @@ pub struct RuntimeSetup {
     /// If the runtime is to be a container for whole jobs, the version of what that exchanges with home.
     #[serde(default, skip_serializing_if = "is_default")]
     pub whole: Option<u16>,
+    /// What that container is to have of its host.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub borrowed: Borrowed,
 }
 
 impl RuntimeSetup {
@@ -114,6 +118,7 @@ impl RuntimeSetup {
             storage: Storage::default(),
             hosting: None,
             whole: None,
+            borrowed: Borrowed::default(),
         }
     }
 }
@@ -124,7 +129,7 @@ pub struct Hosting {
     /// Public key of this node.
     pub node: String,
     /// The daemon's socket.
-    pub socket: std::path::PathBuf,
+    pub socket: PathBuf,
     /// Name of the home node.
     pub home: String,
     /// Its address in the list of members.
@@ -150,14 +155,57 @@ pub struct Tunnel {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Storage {
     /// Directory of its cache.
-    pub directory: Option<std::path::PathBuf>,
+    pub directory: Option<PathBuf>,
     /// Size limit of that cache and those beside it; 0: only digests are kept.
     pub bytes_max: u64,
     /// Whether only files that everybody may read stand for those at home.
     pub only_public: bool,
     /// Directory for the changes of whole jobs that did not reach home. `None`: the one in its user's state directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unsent: Option<std::path::PathBuf>,
+    pub unsent: Option<PathBuf>,
+    /// What whole jobs may borrow. `None`: all that the runtime's user has, who is theirs, too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lent: Option<Lent>,
+}
+
+/// What a member of a cluster lends to whole jobs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lent {
+    /// These directories, and those below them.
+    pub directories: Vec<PathBuf>,
+    /// Whether it lends its GPUs.
+    pub gpu: bool,
+}
+
+/// What a container shows of its host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Borrowed {
+    /// The directories of `--there`.
+    pub directories: Vec<There>,
+    /// Whether it has the host's GPUs.
+    pub gpu: bool,
+}
+
+/// A directory of the host in a container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct There {
+    /// Where jobs see it: an absolute path without links.
+    pub path: PathBuf,
+    /// The first directory along that path that is not home's.
+    pub anchor: PathBuf,
+    /// What they see.
+    pub origin: Origin,
+}
+
+/// Which directory of a host is meant.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Origin {
+    /// The directory with this path. A relative path begins in the home directory there.
+    Existing(PathBuf),
+    /// The same, and it is made if only its last name is missing.
+    Made(PathBuf),
+    /// The lasting directory with this name.
+    Lasting(String),
 }
 
 /// Lanes by the port of home's node daemon, which hands them to the home proxy.

@@ -144,6 +144,10 @@ impl Link<'_> {
             };
             // A silent connection stays until there is another one: it may recover, and may be the only one to be had.
             let replace = async {
+                if self.hosts.via.is_some() {
+                    closed.notified().await;
+                    bail!("the connection or the command of --via has ended");
+                }
                 tokio::select! { () = closed.notified() => {}, () = self.tunnel.silence(SILENT_AFTER) => {} }
                 self.set_alive(false);
                 self.login.reconnect(&self.tunnel).await

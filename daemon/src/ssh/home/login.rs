@@ -89,6 +89,10 @@ impl<'a> Login<'a> {
 
     /// Keeps the outcome for the next job: the `cores` that the host offers, or why it cannot be used.
     pub(super) fn remember(&self, cores: Result<u32, String>) {
+        // What a queue has answered tells nothing about the host.
+        if self.hosts.via.is_some() && !self.was_down() {
+            return;
+        }
         let (
             Outcome {
                 needs_user,
@@ -133,6 +137,16 @@ impl<'a> Login<'a> {
             .await
     }
 
+    async fn start_daemon(&self, ssh: &Ssh, pipes: &mut Pipes) -> anyhow::Result<bool> {
+        let Some(via) = &self.hosts.via else {
+            return self.bootstrap(ssh, pipes, "host").await;
+        };
+        ssh.queue(pipes, self.daemon.me, via).await?;
+        let started = self.bootstrap(ssh, pipes, "step").await;
+        lock(&self.hosts.notices).extend(ssh.take_messages());
+        started
+    }
+
     /// Makes the first connection.
     pub(super) async fn connect(&self) -> anyhow::Result<(Ssh, Pipes)> {
         let has_terminal = self.is_first && self.host.is_awaited && terminal().is_some();
@@ -157,11 +171,14 @@ impl<'a> Login<'a> {
                 needs_user,
                 is_refused: logged_in.is_err() && ssh.needs_user(),
                 was_down: logged_in.is_err()
+                    && !ssh.is_queued()
                     && (ssh.finds_host_down() || ssh.idle_for() >= ALSO_WITHIN),
                 time: ssh.login_time.get().unwrap_or_default(),
             });
             match (logged_in, pauses.next()) {
-                (Err(_), Some(pause)) if ssh.is_dropped() && !needs_user && !ssh.needs_user() => {
+                (Err(_), Some(pause))
+                    if ssh.is_dropped() && !ssh.is_queued() && !needs_user && !ssh.needs_user() =>
+                {
                     sleep(pause).await
                 }
                 (Err(_), _) if needs_user && self.hosts.has_terminal && !has_terminal => {
@@ -178,6 +195,10 @@ impl<'a> Login<'a> {
         let give_up = async {
             loop {
                 sleep(LOOK_EVERY).await;
+                if ssh.is_queued() {
+                    lock(&self.hosts.notices).extend(ssh.take_messages());
+                    continue;
+                }
                 let idle = ssh.idle_for();
                 *lock(&self.host.uploaded) = ssh.uploaded();
                 if self.host.last_failure().is_some() {
@@ -209,7 +230,7 @@ impl<'a> Login<'a> {
         let start = async {
             match timeout(LOGIN_TIME_MIN, pipes.input.fill_buf()).await {
                 Ok(Ok([])) => ssh.fail().await,
-                _ => self.bootstrap(ssh, pipes, "host").await,
+                _ => self.start_daemon(ssh, pipes).await,
             }
         };
         tokio::select! {

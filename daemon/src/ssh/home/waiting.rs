@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use node::api::daemon::Logins;
+use node::api::daemon::{Logins, Reply};
 use node::api::job_daemon::Awaited;
+use node::api::json_line;
 use node::progress::{self, Pace};
 use sys::thread::lock;
 
@@ -108,6 +109,7 @@ impl Hosts {
                 PollTimeout::ZERO,
             ) != Ok(0);
             ensure!(!has_ended, "mosexec has ended");
+            self.pass_notices_on(client)?;
             match terminal()
                 .filter(|own| self.shows_progress && progress::takes_lines(own))
                 .zip(self.progress(awaited()))
@@ -121,6 +123,7 @@ impl Hosts {
                 None => since = Instant::now(),
             }
         }
+        self.pass_notices_on(client)?;
         let failures = Vec::from_iter(awaited().filter_map(Host::failure));
         let needs_one = matches!(self.awaited, Awaited::Named | Awaited::First);
         ensure!(
@@ -134,6 +137,12 @@ impl Hosts {
         }
         self.is_detached.store(true, Relaxed);
         Ok(self.warnings())
+    }
+
+    fn pass_notices_on(&self, client: &UnixStream) -> anyhow::Result<()> {
+        let lines = std::mem::take(&mut *lock(&self.notices));
+        let tell = |line| json_line::write(client, &Ok::<_, String>(Reply::Notice(line)));
+        Ok(lines.into_iter().try_for_each(tell)?)
     }
 
     /// Returns a line for each host that has failed, for a job that starts.

@@ -11,16 +11,11 @@ use sys::{process, signal_sets};
 
 use super::fetch::{self, Saved};
 use crate::shared::job::{FAILED, Spec, Work};
+use crate::shared::workers::add_workers;
 
 /// As of env(1).
 const CANNOT_EXECUTE: i32 = 126;
 const NOT_FOUND: i32 = 127;
-/// The variables by which tools that use one core by default are given more, and the text before the number.
-const WORKER_VARIABLES: [(&str, &str); 3] = [
-    ("MAKEFLAGS", "-j"),
-    ("CTEST_PARALLEL_LEVEL", ""),
-    ("CMAKE_BUILD_PARALLEL_LEVEL", ""),
-];
 
 /// Executes the command with these open `files`. Returns an exit code if that fails, or if the job is about `saved` changes.
 pub(crate) fn execute(mut spec: Spec, files: Vec<OwnedFd>, saved: &Saved) -> i32 {
@@ -120,56 +115,4 @@ fn place(spec: &Spec, files: Vec<OwnedFd>) -> io::Result<()> {
             .try_for_each(|number| process::place(file.as_fd(), *number))?;
     }
     Ok(())
-}
-
-/// Lets tools use so many `workers`, unless the user has given them a number.
-fn add_workers(environment: &mut Vec<(OsString, OsString)>, workers: u32) {
-    for (name, option) in WORKER_VARIABLES {
-        let wanted = format!("{option}{workers}");
-        match environment.iter_mut().find(|(other, _)| other == name) {
-            None => environment.push((name.into(), wanted.into())),
-            Some((_, value)) if !option.is_empty() => {
-                *value = with_option(value.as_bytes(), &wanted)
-            }
-            Some(_) => {}
-        }
-    }
-}
-
-/// Adds `-jN` to `MAKEFLAGS`: behind the first word, which may be letters without a dash, and before the user's options, which win.
-fn with_option(flags: &[u8], option: &str) -> OsString {
-    let first = flags.split(|byte| *byte == b' ').next().unwrap_or_default();
-    let letters = if first.iter().all(u8::is_ascii_alphanumeric) {
-        first
-    } else {
-        &[]
-    };
-    if letters.contains(&b'j') {
-        return OsString::from_vec(flags.to_vec());
-    }
-    OsString::from_vec(
-        [
-            letters,
-            b" ",
-            option.as_bytes(),
-            b" ",
-            flags[letters.len()..].trim_ascii_start(),
-        ]
-        .concat(),
-    )
-}
-
-#[test]
-fn a_number_of_the_user_wins() {
-    let added = [
-        ("", " -j8 "),
-        ("s", "s -j8 "),
-        ("-j2", " -j8 -j2"),
-        ("j2", "j2"),
-        ("k -- A=1", "k -j8 -- A=1"),
-        ("A=1", " -j8 A=1"),
-    ];
-    for (flags, expected) in added {
-        assert_eq!(with_option(flags.as_bytes(), "-j8"), expected);
-    }
 }

@@ -19,6 +19,7 @@ use sys::signal_sets::{self, Pending};
 use super::mounts::{self, Mounts, Wanted};
 use super::terminals::Terminals;
 use super::{leader, root};
+use crate::host::loan::{Bind, Loan};
 use crate::host::{calls, network};
 use crate::shared::interpreters::{Registered, Rules};
 use crate::shared::wire::JobId;
@@ -61,9 +62,9 @@ pub(crate) enum FromInit {
 }
 
 /// Returns the exit code. The container's processes end with this one.
-pub(crate) fn run(parent: &UnixStream, ids: Ids) -> i32 {
-    let Err(error) =
-        prepare(parent, ids).and_then(|(factory, mounts)| serve(parent, &factory, mounts))
+pub(crate) fn run(parent: &UnixStream, ids: Ids, loan: &Loan) -> i32 {
+    let Err(error) = prepare(parent, ids, loan)
+        .and_then(|(factory, mounts)| serve(parent, &factory, mounts, loan))
     else {
         return 0;
     };
@@ -73,7 +74,7 @@ pub(crate) fn run(parent: &UnixStream, ids: Ids) -> i32 {
 }
 
 /// Returns the socket on which the parent asks for sockets, and the mounts.
-fn prepare(parent: &UnixStream, ids: Ids) -> anyhow::Result<(UnixStream, Mounts)> {
+fn prepare(parent: &UnixStream, ids: Ids, loan: &Loan) -> anyhow::Result<(UnixStream, Mounts)> {
     prctl::set_pdeathsig(Signal::SIGKILL)?;
     local::receive::<ToInit>(parent)?;
     // Jobs must not reach this machine's files through our descriptors.
@@ -81,7 +82,11 @@ fn prepare(parent: &UnixStream, ids: Ids) -> anyhow::Result<(UnixStream, Mounts)
     prctl::set_name(c"homenode-init")?;
     process::discard(0..3)?;
     limits::raise(0, limits::RLIMIT_NOFILE, limits::UNLIMITED)?;
-    let (place, channel) = root::mount(ids)?;
+    let lent = loan
+        .binds()
+        .map(Bind::open)
+        .collect::<Result<Vec<_>, _>>()?;
+    let (place, channel) = root::mount(ids, loan)?;
     local::send(
         parent,
         &FromInit::Mounted,
@@ -100,7 +105,7 @@ fn prepare(parent: &UnixStream, ids: Ids) -> anyhow::Result<(UnixStream, Mounts)
     else {
         bail!("an unexpected order")
     };
-    root::enter(place)?;
+    root::enter(place, loan.binds().zip(lent))?;
     nix::unistd::sethostname(std::ffi::OsStr::from_bytes(&hostname))
         .context("set the host name")?;
     network::configure();
@@ -120,7 +125,7 @@ fn prepare(parent: &UnixStream, ids: Ids) -> anyhow::Result<(UnixStream, Mounts)
         .into_iter()
         .try_for_each(sys::privileges::bound)
         .context("drop capabilities")?;
-    let calls = calls::trap(ids).map_err(|error| match error.raw_os_error() {
+    let calls = calls::trap(ids, loan).map_err(|error| match error.raw_os_error() {
         Some(libc::EBUSY) => anyhow!("another program serves the system calls of this login by seccomp, as WSL2 does with mirrored networking, and the kernel allows only one: use another host"),
         _ => anyhow!("install a seccomp filter: {error}"),
     })?;
@@ -150,7 +155,12 @@ fn unused_pid(pids: &[i32], limit: i32, random: u64) -> i32 {
     start + width / 4 + (random % (width.max(2) as u64 / 2)) as i32
 }
 
-fn serve(parent: &UnixStream, factory: &UnixStream, mut mounts: Mounts) -> anyhow::Result<()> {
+fn serve(
+    parent: &UnixStream,
+    factory: &UnixStream,
+    mut mounts: Mounts,
+    loan: &Loan,
+) -> anyhow::Result<()> {
     signal_sets::ignore(0);
     signal_sets::block(u64::MAX);
     let taken = [libc::SIGCHLD, PARENT_IS_DEAD as i32, HANG_UP];
@@ -183,7 +193,11 @@ fn serve(parent: &UnixStream, factory: &UnixStream, mut mounts: Mounts) -> anyho
             let (order, mut files) = local::receive(parent).inspect_err(|_| mounts.abort())?;
             let socket = UnixStream::from(files.pop().context("an order without its socket")?);
             match order {
-                ToInit::Arrange(wanted) => mounts.arrange(&wanted, &socket),
+                ToInit::Arrange(wanted) => {
+                    mounts.arrange(&wanted, &socket);
+                    // A new mount may have covered a point. The next job reports a failure.
+                    let _ = (last > 0).then(|| root::show(loan));
+                }
                 ToInit::Refresh => mounts.refresh_overlay(),
                 ToInit::Lead(job, of_home, own, rules) => {
                     interpreters.update(rules);
@@ -192,7 +206,7 @@ fn serve(parent: &UnixStream, factory: &UnixStream, mut mounts: Mounts) -> anyho
                     match process::fork() {
                         Ok(Side::Child) => {
                             drop((mounts, terminals));
-                            process::exit_now(leader::run(&socket, master))
+                            process::exit_now(leader::run(&socket, master, loan))
                         }
                         Ok(Side::Parent(_)) => {}
                         Err(error) => leader::refuse(&socket, format!("fork: {error}")),

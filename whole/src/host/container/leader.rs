@@ -16,9 +16,10 @@ use serde::{Deserialize, Serialize};
 use sys::process::{self, Side};
 use sys::signal_sets::{self, Pending};
 
-use super::command;
 use super::fetch::Saved;
 use super::pty::Pty;
+use super::{command, root};
+use crate::host::loan::Loan;
 use crate::shared::console::{Console, FOR_PARENT, FromLeader, ToLeader};
 use crate::shared::job::{Exit, Source, Spec, Work};
 use crate::shared::{local, threads};
@@ -59,8 +60,8 @@ pub(crate) fn refuse(socket: &UnixStream, why: String) {
 
 /// Takes the job's [`Spec`], streams and saved changes from `socket`, and runs it. Its terminal gets this `master`.
 /// Returns the exit code. All signals are blocked.
-pub(crate) fn run(socket: &UnixStream, master: Option<File>) -> i32 {
-    match Leader::start(socket, master).and_then(|leader| leader.lead(socket)) {
+pub(crate) fn run(socket: &UnixStream, master: Option<File>, loan: &Loan) -> i32 {
+    match Leader::start(socket, master, loan).and_then(|leader| leader.lead(socket)) {
         Ok(()) => 0,
         Err(error) => {
             refuse(socket, format!("{error:#}"));
@@ -95,14 +96,16 @@ fn jobserver(tokens: u32) -> std::io::Result<File> {
 }
 
 impl Leader {
-    fn start(socket: &UnixStream, master: Option<File>) -> anyhow::Result<Leader> {
+    fn start(socket: &UnixStream, master: Option<File>, loan: &Loan) -> anyhow::Result<Leader> {
         nix::sys::prctl::set_name(c"homenode-leader")?;
-        let ((spec, are_more_to_come), streams): ((Spec, _), _) =
+        let ((mut spec, are_more_to_come), streams): ((Spec, _), _) =
             local::receive(socket).context("receive the job")?;
         let mut streams = streams.into_iter();
         let mut next_stream = || streams.next().context("a stream is missing");
         let console = Console::new(next_stream()?.into())?;
         local::send(socket, &Report::Leads(setsid()?.as_raw()), &[])?;
+        root::show(loan)?;
+        loan.adapt(&mut spec.environment);
         let is_task = spec.work == Work::Task;
         let pty = spec
             .terminal

@@ -12,7 +12,10 @@ use nix::mount::{MntFlags, MsFlags, umount2};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use sys::process::Ids;
 
-/// Directories that the root may cover for a moment. The first that exists is taken.
+use crate::host::loan::{Bind, Loan};
+use crate::shared::by_proc;
+
+/// Directories that the root may cover for a moment. The first that exists and is not lent is taken.
 const PLACES: [&str; 3] = ["/tmp", "/mnt", "/var/tmp"];
 /// The devices that are the same on every machine.
 const DEVICES: [&str; 6] = ["null", "zero", "full", "random", "urandom", "tty"];
@@ -49,10 +52,10 @@ fn like(path: &str) -> MsFlags {
     flags
 }
 
-fn bind(from: &str, at: &str) -> nix::Result<()> {
+fn bind(from: impl AsRef<Path>, at: impl AsRef<Path>) -> nix::Result<()> {
     nix::mount::mount(
-        Some(from),
-        at,
+        Some(from.as_ref()),
+        at.as_ref(),
         NO_TEXT,
         MsFlags::MS_BIND | MsFlags::MS_REC,
         NO_TEXT,
@@ -87,7 +90,7 @@ pub(crate) fn mount_fuse(channel: &File, at: &Path, ids: Ids) -> nix::Result<()>
 }
 
 /// Mounts the container's root for a user with these ids. Returns its place, and the descriptor that serves it.
-pub(crate) fn mount(ids: Ids) -> anyhow::Result<(&'static str, File)> {
+pub(crate) fn mount(ids: Ids, loan: &Loan) -> anyhow::Result<(&'static str, File)> {
     nix::mount::mount(
         NO_TEXT,
         "/",
@@ -102,7 +105,11 @@ pub(crate) fn mount(ids: Ids) -> anyhow::Result<(&'static str, File)> {
     })?;
     let place = PLACES
         .into_iter()
-        .find(|place| Path::new(place).is_dir())
+        .filter(|place| Path::new(place).is_dir())
+        .min_by_key(|place| {
+            loan.binds()
+                .any(|bind| Path::new(place).starts_with(&bind.source))
+        })
         .context("there is no /tmp")?;
     // The kernel lets a user mount a /proc only where one is fully visible already.
     mount_new("proc", place, like("/proc"), "").and_then(|()| umount2(place, MntFlags::empty())).map_err(|errno| {
@@ -117,8 +124,11 @@ pub(crate) fn mount(ids: Ids) -> anyhow::Result<(&'static str, File)> {
     Ok((place, device))
 }
 
-/// Completes the tree at `place`, and makes it the root. Nothing else of this machine's files stays in reach.
-pub(crate) fn enter(place: &str) -> anyhow::Result<()> {
+/// Completes the tree at `place`, and makes it the root. Of this machine's files only those that are `lent` stay in reach.
+pub(crate) fn enter<'a>(
+    place: &str,
+    lent: impl Iterator<Item = (&'a Bind, File)>,
+) -> anyhow::Result<()> {
     std::env::set_current_dir(place).context("enter home's root directory")?;
     mount_new("proc", "proc", like("/proc"), "").context("mount /proc")?;
     let read_only = like("/sys") | MsFlags::MS_RDONLY;
@@ -130,12 +140,38 @@ pub(crate) fn enter(place: &str) -> anyhow::Result<()> {
         let _ = bind("/sys/fs/cgroup", "sys/fs/cgroup");
     }
     make_devices().context("make /dev")?;
+    for (own, file) in lent {
+        stash(own, &file).with_context(|| format!("bind {}", own.source.display()))?;
+    }
     // Unlike chroot(2) this lets jobs make user namespaces.
     nix::unistd::pivot_root(".", ".")
         .and_then(|()| umount2(".", MntFlags::MNT_DETACH))
         .context("change the root")?;
     std::env::set_current_dir("/")?;
     protect_sys().context("make /sys read-only")
+}
+
+fn stash(own: &Bind, file: &File) -> anyhow::Result<()> {
+    let inner = Path::new("dev").join(&own.inner);
+    if own.is_directory() {
+        fs::create_dir_all(&inner)?;
+    } else if !inner.exists() {
+        fs::create_dir_all(inner.parent().unwrap_or(&inner))?;
+        File::create(&inner)?;
+    }
+    Ok(bind(by_proc(file), inner)?)
+}
+
+/// Mounts each directory of a `loan` on its point, unless it is there. The kernel detaches it if home removes a
+/// directory above.
+pub(crate) fn show(loan: &Loan) -> anyhow::Result<()> {
+    for (there, own) in &loan.directories {
+        if !fs::metadata(&there.path).is_ok_and(|found| own.is(&found)) {
+            bind(Path::new("/dev").join(&own.inner), &there.path)
+                .with_context(|| format!("show its directory at {}", there.path.display()))?;
+        }
+    }
+    Ok(())
 }
 
 /// Keeps jobs from changing this machine's cgroups, which their user may own.

@@ -43,6 +43,11 @@ impl Server {
         self.files.watchers.part(self.node(dir), name.as_bytes())
     }
 
+    fn point(&self, dir: INodeNo, name: &OsStr) -> Option<Stat> {
+        let points = Some(&self.files.points).filter(|points| points.have(name))?;
+        points.find(&lock(&self.files.state).replica, self.node(dir), name)
+    }
+
     /// Returns the part of a name, if the request is an echo.
     fn echo(&self, request: &Request, dir: INodeNo, name: &OsStr) -> Option<Part> {
         self.part(dir, name).filter(|_| request.pid() == RUNTIME)
@@ -77,7 +82,10 @@ impl Server {
         (parent, name): (INodeNo, &OsStr),
         reply: ReplyEntry,
     ) {
-        if let Some(part) = self.echo(request, parent, name) {
+        let point = self.point(parent, name);
+        if point.is_some() || self.files.points.stat(self.node(parent)).is_some() {
+            return answer_entry(reply, Ok(point), self.ids, FOREVER);
+        } else if let Some(part) = self.echo(request, parent, name) {
             return self.answer_echo(reply, part.before, part.is_unlinked.into());
         }
         // An echo must not find the present file in the kernel's cache.
@@ -194,7 +202,9 @@ impl Server {
         is_directory: bool,
         reply: ReplyEmpty,
     ) {
-        if self.echo(request, parent, name).is_some() {
+        if self.point(parent, name).is_some() {
+            return reply.error(Errno::EBUSY);
+        } else if self.echo(request, parent, name).is_some() {
             return reply.ok();
         }
         let place = self.place(parent, name);
@@ -216,7 +226,13 @@ impl Server {
         flags: u32,
         reply: ReplyEmpty,
     ) {
-        if self.echo(request, from.0, from.1).is_some() {
+        if self
+            .point(from.0, from.1)
+            .or(self.point(to.0, to.1))
+            .is_some()
+        {
+            return reply.error(Errno::EBUSY);
+        } else if self.echo(request, from.0, from.1).is_some() {
             return reply.ok();
         }
         let from = self.place(from.0, from.1);

@@ -60,23 +60,16 @@ impl Saved {
     }
 }
 
-fn state_of_user() -> Option<PathBuf> {
-    let absolute = |name| {
-        std::env::var_os(name)
-            .map(PathBuf::from)
-            .filter(|path| path.is_absolute())
-    };
-    let state =
-        absolute("XDG_STATE_HOME").or_else(|| Some(absolute("HOME")?.join(".local/state")))?;
-    Some(state.join("homenode").join(UNSENT))
-}
-
 impl Shelf {
     /// Returns the shelf of the home with this `identity`. A home cannot choose another's: the rest of the key comes from daemons.
     pub(crate) fn new(setup: &RuntimeSetup, identity: [u8; 32]) -> Shelf {
         let home = setup.hosting.as_ref().map(|hosting| &hosting.home);
         let all = format!("{:?}", (identity, home, setup.user, setup.uid));
-        let lasting = setup.storage.unsent.clone().or_else(state_of_user);
+        let lasting = setup
+            .storage
+            .unsent
+            .clone()
+            .or_else(|| Some(node::api::paths::state_of_user()?.join(UNSENT)));
         let cache = setup
             .storage
             .directory

@@ -1,0 +1,16 @@
+# Starts a shell behind a command such as srun, for any POSIX shell. Home sets these before:
+#   key     its public key, which also marks the lines for it     via     the command
+# Home sends that shell's script when it is asked. Without this variable srun holds an unfinished line back.
+export SLURM_UNBUFFEREDIO=1
+printf '\n%s via\n' "$key"
+sh -c 'echo $$; eval "exec $1 sh"' --via "$via" | {
+    read -r waiting
+    # A command that waits in a queue does not notice the end of the connection. A write does.
+    (trap '' PIPE; while echo >&2; do sleep 1; done; kill "$waiting") < /dev/null > /dev/null &
+    IFS= read -r first
+    kill $! 2> /dev/null
+    printf '%s\n' "$first"
+    # After a lost connection the job needs its allocation to save its changes, and srun would end at a closed pipe.
+    cat || cat > /dev/null
+}
+exit
