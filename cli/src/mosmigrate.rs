@@ -83,7 +83,7 @@ pub fn main(version: &'static str) -> ExitCode {
 fn save(args: &Saving) -> anyhow::Result<()> {
     let file = path::absolute(&args.file).with_context(|| format!("{}", args.file.display()))?;
     let file = file.to_str().context("the name of the file is not UTF-8")?;
-    let client = Client::of_process(args.pid)?;
+    let client = Client::of_any(args.pid)?;
     let process =
         sys::pidfd::open(args.pid).with_context(|| format!("find process {}", args.pid))?;
     client.checkpoint(args.pid, file, args.kill)?;
@@ -95,8 +95,8 @@ fn save(args: &Saving) -> anyhow::Result<()> {
 
 fn run(args: &Args) -> anyhow::Result<()> {
     let outcome = match args.pid {
-        Some(pid) if args.alone => Client::of_process(pid)?.migrate_alone(pid, &args.to)?,
-        Some(pid) => Client::of_process(pid)?.migrate(pid, args.job, &args.to)?,
+        Some(pid) if args.alone => Client::of_any(pid)?.migrate_alone(pid, &args.to)?,
+        Some(pid) => Client::of_any(pid)?.migrate(pid, args.job, &args.to)?,
         None => job::migrate_all(&args.to)?,
     };
     outcome.check("migrate")

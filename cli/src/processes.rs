@@ -216,9 +216,19 @@ pub(crate) fn time(seconds: f64) -> String {
 pub fn explain(pid: i32) -> anyhow::Result<String> {
     let pid = node::api::relay::command_of(pid).unwrap_or(pid);
     // If the job cannot examine the process now, its listing has the last reason.
-    let _ = Client::of_process(pid)?.within(JOB_TIMEOUT).examine(pid);
-    let listing = Client::of_process(pid)?.within(JOB_TIMEOUT).list()?;
+    let _ = Client::of_any(pid)?.within(JOB_TIMEOUT).examine(pid);
+    let listing = Client::of_any(pid)?.within(JOB_TIMEOUT).list()?;
+    let stands_in = listing
+        .stand_ins
+        .as_ref()
+        .is_some_and(|all| all.contains(&pid));
     let rows = rows(listing, &mut Names::default());
+    if stands_in {
+        let first =
+            format!("Process {pid} stands for a whole job, whose container has these processes:");
+        let of_host = rows.iter().map(|row| job::shown(&paragraph(row)));
+        return Ok(Vec::from_iter([first].into_iter().chain(of_host)).join("\n"));
+    }
     let row = rows.into_iter().find(|row| row.process.pid == pid);
     let row = row.with_context(|| format!("process {pid} has ended, or is a thread"))?;
     let mut lines = vec![paragraph(&row)];

@@ -443,7 +443,10 @@ impl Args {
                 )));
             }
             // Without a cluster all is as if this were all of it.
-            (Err(_), None) => return self.private_place(),
+            (Err(_), None) => {
+                self.hint_at_ways();
+                return self.private_place();
+            }
         };
         let withheld = self.withheld(Some(&status));
         let exceeds_home = self.exceeds_home(Some(&status));
@@ -479,6 +482,19 @@ impl Args {
             host_timeout_s: self.host_timeout.or(status.host_timeout_s),
             spares_home: self.spare_home || status.spares_home && self.best(),
         })
+    }
+
+    /// Tells a user of ssh hosts that a job without options does not use those.
+    fn hint_at_ways(&self) {
+        let has_reason = self.best() || self.tasks || self.home || self.confine || self.survive;
+        let saves = self.checkpoint.is_some() || self.restart.is_some();
+        if self.shows_progress()
+            && !has_reason
+            && !saves
+            && node::ssh_hosts::listed().is_ok_and(|hosts| !hosts.is_empty())
+        {
+            eprintln!("mosexec: the command runs here: --whole, --tasks and -j use your ssh hosts");
+        }
     }
 
     /// What the option or else the configuration allows of processors, in a cluster with this state.

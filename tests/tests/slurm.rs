@@ -345,3 +345,33 @@ fn nothing_is_left_of_a_job_that_is_cancelled() {
     slurm.run(1, &["scancel", job.trim()]);
     slurm.await_nothing_left();
 }
+
+/// The login node is n1, whose shell stands in for ssh.
+#[test]
+fn a_whole_job_waits_in_the_queue_and_gives_its_node_back() {
+    let Some(slurm) = Slurm::start() else { return };
+    let script = r#"export HOME=$PWD HOMENODE_SSH='sh -c "exec sh" --'
+        await() { until eval "$1"; do sleep 0.05; done; }
+        job() { mosexec --whole --ssh login --via 'srun -w n2 --mem=700' "$@"; }
+        mkdir data; head -c 5000000 /dev/urandom > given
+        blocker=$(sbatch --parsable -w n2 --wrap 'sleep 1000'); await '[ $(squeue -ho %t) = R ]'
+        set -m; job true 2> first & await 'grep -sq queued first'; kill -INT -$!; wait; set +m
+        await '[ $(squeue -h | wc -l) = 1 ]'
+        job --there lent=data sh -c 'cp given lent; cp lent/given made; ls /sys/fs/cgroup/memory/slurm*/uid* | grep -c job' 2> second &
+        await 'grep -sq queued second'; scancel $blocker; wait $! || cat second
+        cmp given made && cmp given data/given && grep -c 'has been allocated' second
+        await '[ -z "$(squeue -h)" ]'"#;
+    let user = [
+        "setpriv",
+        "--reuid",
+        USER,
+        "--regid",
+        USER,
+        "--clear-groups",
+    ];
+    assert_eq!(
+        slurm.run(1, &[&user[..], &["bash", "-c", script]].concat()),
+        "1\n1\n"
+    );
+    slurm.await_nothing_left();
+}

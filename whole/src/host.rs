@@ -262,6 +262,9 @@ fn listen(
                 ToHost::Answer(ticket, answer) => order(Order::Answer(ticket, answer)),
                 ToHost::Network(news) => order(Order::Network(news)),
                 ToHost::List => order(Order::List),
+                ToHost::Signal { pid, began, signal } => {
+                    order(Order::Signal { pid, began, signal })
+                }
                 ToHost::Ping => files.home.send(&ToHome::Pong),
                 ToHost::End => order(Order::End),
                 ToHost::Welcome(_) | ToHost::Pong => {}

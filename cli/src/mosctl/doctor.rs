@@ -67,7 +67,8 @@ impl Findings {
             .as_ref()
             .is_err_and(|why| why.contains(lacks::WHOLE_JOBS))
         {
-            self.add_optional(&format!("{node} can run a job under --whole"), tried);
+            let verb = if tried.is_ok() { "can" } else { "cannot" };
+            self.add_optional(&format!("{node} {verb} run a job under --whole"), tried);
         }
     }
 

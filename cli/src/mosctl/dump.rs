@@ -19,7 +19,7 @@ pub(crate) fn run(
     let lines = match directory {
         Some(directory) => recorder::merge(&kept_in(directory)?, last),
         None => {
-            let job = Client::of_process(pid.context("name a process of the job")?)?;
+            let job = Client::of_any(pid.context("name a process of the job")?)?;
             job.within(2 * DUMP_TIMEOUT).dump(last)?
         }
     };

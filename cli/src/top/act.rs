@@ -24,7 +24,13 @@ pub(super) fn carry_out(action: &Action) -> String {
             summary(done.collect(), &format!("moved: {to}"))
         }
         Action::Signal { processes, signal } => {
-            let send = |id: &Id| check_job(*id).and_then(|()| send_signal(*id, *signal));
+            let send = |&(pid, began): &Id| match check_job((pid, began)) {
+                Ok(()) => send_signal((pid, began), *signal),
+                Err(error) => {
+                    let container = Client::of_whole(pid).ok_or(error)?.within(DAEMON_TIMEOUT);
+                    container.signal(pid, began, *signal).map(|()| pid)
+                }
+            };
             let done = processes.iter().map(send);
             let name = Signal::try_from(*signal).map_or("a signal", Signal::as_str);
             summary(done.collect(), &format!("got {name}"))
@@ -66,7 +72,7 @@ fn summary(done: Vec<anyhow::Result<i32>>, what: &str) -> String {
 }
 
 fn migrate(pid: i32, to: &str) -> anyhow::Result<i32> {
-    let client = Client::of_process(pid)?.within(MOVE_TIMEOUT);
+    let client = Client::of_any(pid)?.within(MOVE_TIMEOUT);
     client.migrate(pid, false, to)?.check("mostop")?;
     Ok(pid)
 }

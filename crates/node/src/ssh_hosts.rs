@@ -42,16 +42,21 @@ pub fn deserialize<'de, D: Deserializer<'de>>(value: D) -> Result<Vec<String>, D
 /// # Errors
 /// The variable or the configuration is wrong.
 pub fn listed() -> anyhow::Result<Vec<String>> {
-    #[derive(Deserialize)]
-    struct File {
-        #[serde(default, deserialize_with = "deserialize")]
-        ssh: Vec<String>,
-    }
     if Client::connect()
         .and_then(Client::status)
         .is_ok_and(|status| status.nodes.len() > 1)
     {
         return Ok(Vec::new());
+    }
+    configured()
+}
+
+/// Returns the user's list, also where there is a cluster.
+pub(crate) fn configured() -> anyhow::Result<Vec<String>> {
+    #[derive(Deserialize)]
+    struct File {
+        #[serde(default, deserialize_with = "deserialize")]
+        ssh: Vec<String>,
     }
     let Some(text) = std::env::var_os(VARIABLE) else {
         return config_file::read_if_visible(|text| Ok(toml::from_str::<File>(text)?.ssh));

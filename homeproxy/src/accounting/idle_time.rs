@@ -85,7 +85,7 @@ fn more_processes(command: &[String]) -> &'static str {
     } else if has("cargo") && has("test") {
         "use `cargo nextest run`"
     } else {
-        "divide the work among processes, or give threads one large host by `-j --on HOST`"
+        "divide the work among processes, or give threads one large host by `mosexec --whole`"
     }
 }
 

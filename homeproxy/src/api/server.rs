@@ -127,6 +127,7 @@ fn serve(job: &Arc<Job>, saver: &Saver, mut stream: UnixStream) -> anyhow::Resul
             process_list::examine(job, pid);
             Ok(Reply::Examined)
         }
+        Ok(Request::Signal { .. }) => Err("its processes take signals at home".to_owned()),
         Ok(Request::Task(end)) => {
             let (done, noted) = mpsc::channel();
             let pid = peer.pid();

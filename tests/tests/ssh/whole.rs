@@ -189,3 +189,42 @@ fn a_long_wait_is_shown_in_both_directions() {
     }
     assert_eq!(testbed::cluster::Said::at_end_of(job).ok(), "");
 }
+
+#[test]
+fn a_job_that_no_host_takes_runs_at_home_if_it_may() {
+    let Some(site) = Site::of(1) else { return };
+    let said = site.run(
+        1,
+        r#"job='cat /proc/1/comm | grep -c homenode; echo $MAKEFLAGS; ulimit -n; cat; exit 3'; ulimit -Sn 999
+        echo input | mosexec --whole --ssh h2 --or-home --linger 0 -j=2 sh -c "$job"; echo $?
+        echo 'or_home = true' > .homenode.toml; printf '#!/bin/sh\n[ -e tried ] && exec sleep 1; touch tried; exit 255' > login; chmod +x login
+        for time in 1 2; do echo input | HOMENODE_SSH=$PWD/login mosexec --whole --ssh away -j=2 sh -c "$job"; echo $?; done
+        mosexec --whole --ssh h2 --confine --via false true 2> /dev/null; echo $?"#,
+    );
+    let last =
+        "away failed last time: see `mosctl doctor`\nmosexec: the command runs here (--or-home)\n";
+    assert!(said.stderr.ends_with(last), "{said:?}");
+    assert_eq!(
+        said.ok(),
+        ["1", "0", "0"]
+            .map(|there| format!("{there}\n-j2\n999\ninput\n3\n"))
+            .concat()
+            + "125\n"
+    );
+}
+
+#[test]
+fn the_lasting_directories_of_a_host_are_listed_and_removed_from_home() {
+    let Some(site) = Site::of(1) else { return };
+    let said = site.sh(
+        1,
+        r#"mosexec -q --whole --ssh h2 --linger 0 --there target touch target/made
+        mosctl there --ssh h2 | tail -n 1 | sed "s|$PWD/||; s/[0-9a-f]\{32\}/NAME/" | xargs
+        until HOMENODE_SSH_HOSTS=h2 mosctl there --remove target; do :; done 2> /dev/null; mosctl there --ssh h2 | wc -l"#,
+    );
+    assert_eq!(
+        said,
+        "h2 target /run/user/.local/state/homenode/there/NAME/files\n1\n"
+    );
+    site.await_nothing_left(&[1, 2]);
+}

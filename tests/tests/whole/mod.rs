@@ -5,6 +5,7 @@ mod confined;
 mod crashes;
 mod file_systems;
 mod files;
+mod gpu;
 mod hosts;
 mod inheritance;
 mod lingering;
@@ -17,6 +18,8 @@ mod scale;
 mod secrets;
 mod tasks;
 mod terminal;
+mod there;
+mod tools;
 mod versions;
 mod watchers;
 

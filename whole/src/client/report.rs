@@ -15,6 +15,7 @@ use crate::shared::job::Work;
 use crate::shared::requests::{Outcome, Started};
 use crate::shared::untold::{self, say};
 use crate::shared::wire::Progress;
+use crate::shared::workers::WIDENED;
 
 /// A wait is worth a remark if it has taken more than this part of the job's time.
 const REMARKED_PART: u32 = 5;
@@ -162,7 +163,8 @@ pub(super) fn end(
     stats: Option<File>,
 ) {
     if options.report || options.verbose > 1 {
-        let _ = std::io::stderr().write_all(report(started, outcome, starting, elapsed).as_bytes());
+        let _ = std::io::stderr()
+            .write_all(report(options, started, outcome, (starting, elapsed)).as_bytes());
     }
     let micros = |time: Duration| time.as_micros() as u64;
     let statistics = serde_json::json!({
@@ -193,7 +195,12 @@ pub(super) fn end(
     }
 }
 
-fn report(started: &Started, outcome: &Outcome, starting: Duration, elapsed: Duration) -> String {
+fn report(
+    options: &Options,
+    started: &Started,
+    outcome: &Outcome,
+    (starting, elapsed): (Duration, Duration),
+) -> String {
     let Started { host, cores, .. } = started;
     let busy = outcome.exit.cpu().as_secs_f64() / elapsed.as_secs_f64();
     let rows = [
@@ -241,13 +248,20 @@ fn report(started: &Started, outcome: &Outcome, starting: Duration, elapsed: Dur
         ),
     ];
     let is_long = |time: Duration| time > elapsed / REMARKED_PART && time > Duration::from_secs(1);
+    let is_narrow = *cores > 1 && busy < 1.2 && is_long(outcome.exit.cpu());
+    let program = options
+        .command
+        .first()
+        .and_then(|word| std::path::Path::new(word).file_name());
+    let could_widen = options.jobs.is_none()
+        && program.is_some_and(|name| WIDENED.iter().any(|tool| name == *tool));
     let hints = [
         (
-            is_long(starting),
+            is_long(starting) && options.via.is_none(),
             "Jobs within the time of --linger need no new container.",
         ),
         (
-            is_long(outcome.waited),
+            is_long(outcome.waited) && !outcome.has_full_cache,
             "The host keeps these files in its cache, so the next run waits less.",
         ),
         (
@@ -255,8 +269,12 @@ fn report(started: &Started, outcome: &Outcome, starting: Duration, elapsed: Dur
             "The link bounds what the job leaves: less debug information, or a cable, would help.",
         ),
         (
-            *cores > 1 && busy < 1.2 && is_long(outcome.exit.cpu()),
+            is_narrow && could_widen,
             "The job uses one core: -j gives make and ctest all of the host's.",
+        ),
+        (
+            is_narrow && !could_widen,
+            "The job uses one core: more workers or threads, by its own options, would use the others.",
         ),
     ];
     let rows = rows

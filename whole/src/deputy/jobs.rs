@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use replica::Seq;
 use sys::thread::lock;
 
@@ -268,7 +269,13 @@ fn start(
                 .map(|index| StreamId::Inherited(id, index))
                 .zip(streams.iter().cloned()),
         );
-        state.jobs.insert(id, Job::new(work));
+        state.jobs.insert(
+            id,
+            Job::new(
+                work,
+                getsockopt(client, PeerCredentials).map_or(0, |peer| peer.pid()),
+            ),
+        );
         if work != Work::Task {
             state.untold.clear();
         }

@@ -247,13 +247,15 @@ impl<'a> Running<'a> {
         remarks.extend(
             std::mem::take(&mut lock(&deputy.state).has_unpassed).then(|| UNPASSED.to_owned()),
         );
-        if std::mem::take(&mut lock(&deputy.state).has_full_cache) {
+        let has_full_cache = std::mem::take(&mut lock(&deputy.state).has_full_cache);
+        if has_full_cache {
             remarks.push(format!(
                 "the disk with the cache of {host} is full, so files are sent again and again: make room there"
             ));
         }
         Some(Outcome {
             remarks,
+            has_full_cache,
             exit: ending.exit,
             problems,
             hints,

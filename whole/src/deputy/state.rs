@@ -86,6 +86,8 @@ pub(super) struct State {
 
 pub(super) struct Job {
     pub(super) work: Work,
+    /// The pid of its mosexec.
+    pub(super) stand_in: i32,
     /// Whether home has got a change, output or a connection of it, or has given it input.
     pub(super) has_arrived: bool,
     /// Whether it has closed one of its streams.
@@ -95,9 +97,10 @@ pub(super) struct Job {
 }
 
 impl Job {
-    pub(super) fn new(work: Work) -> Job {
+    pub(super) fn new(work: Work, stand_in: i32) -> Job {
         Job {
             work,
+            stand_in,
             has_arrived: false,
             has_closed: false,
             ending: None,

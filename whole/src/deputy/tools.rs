@@ -68,11 +68,68 @@ fn talk(deputy: &Deputy, tool: &UnixStream) -> anyhow::Result<()> {
             }
             Ok(Reply::Revoked)
         }
-        Request::Checkpoint { .. } | Request::Dump { .. } | Request::Task(_) => {
-            Err("a job under --whole has neither checkpoints nor recordings")
+        Request::Signal { pid, began, signal } => {
+            let is_listed = |process: &Process| (process.pid, process.began) == (pid, began);
+            let lives = lock(&deputy.state).processes.iter().any(is_listed);
+            deputy.host.send(&ToHost::Signal { pid, began, signal });
+            lives.then_some(Reply::Noted).ok_or("the process has ended")
+        }
+        Request::Dump { .. } => Ok(Reply::Dumped(dump(deputy))),
+        Request::Checkpoint { .. } | Request::Task(_) => {
+            Err("a job under --whole has no checkpoints")
         }
     };
     Ok(json_line::write(tool, &answer)?)
+}
+
+/// Says what the container and its processes are doing.
+fn dump(deputy: &Deputy) -> Vec<String> {
+    let (answers, host) = (lock(&deputy.state).listings, &deputy.setup.host);
+    let processes = list(deputy).processes;
+    let state = lock(&deputy.state);
+    let facts = [
+        (
+            state.listings == answers,
+            format!("{host} does not answer, so the processes below may have changed"),
+        ),
+        (
+            state.progress.is_waiting,
+            "calls are waiting for home's files".to_owned(),
+        ),
+        (
+            state.progress.unsent_bytes > 0,
+            format!(
+                "{} bytes of changes have yet to come home",
+                state.progress.unsent_bytes
+            ),
+        ),
+    ];
+    let first = format!(
+        "container on {host}; jobs: {}; processes: {}",
+        state.jobs.len(),
+        processes.len()
+    );
+    let describe = |process: &job::Process| {
+        let job::Process {
+            pid,
+            parent,
+            cpu,
+            command,
+            ..
+        } = process;
+        format!(
+            "{pid} (child of {parent}): state {}, {cpu:.2} s of CPU time: {command}",
+            process.state.unwrap_or('?')
+        )
+    };
+    let facts = facts
+        .into_iter()
+        .filter_map(|(holds, line)| holds.then_some(line));
+    [first]
+        .into_iter()
+        .chain(facts)
+        .chain(processes.iter().map(describe))
+        .collect()
 }
 
 fn list(deputy: &Deputy) -> Listing {
@@ -109,6 +166,13 @@ fn list(deputy: &Deputy) -> Listing {
         home: deputy.setup.route.home.clone(),
         cluster: deputy.setup.route.cluster.clone(),
         daemon: deputy.setup.route.way.daemon().map(str::to_owned),
+        stand_ins: Some(
+            lock(&deputy.state)
+                .jobs
+                .values()
+                .map(|job| job.stand_in)
+                .collect(),
+        ),
         confined: deputy.setup.confined.is_some(),
         kept: Kept::Locked,
         processes: processes.iter().take(PROCESSES_MAX).map(describe).collect(),

@@ -45,6 +45,11 @@ pub(super) enum Order {
     Empty(JobId),
     Save,
     List,
+    Signal {
+        pid: i32,
+        began: u64,
+        signal: i32,
+    },
     End,
 }
 
@@ -180,6 +185,10 @@ impl Jobs {
                 Order::Empty(job) if job == self.started => self.report_idle(),
                 Order::Empty(_) => {}
                 Order::Save => _ = self.services.saver.save(),
+                // It fails if the process has ended.
+                Order::Signal { pid, began, signal } => {
+                    _ = self.services.processes.signal((pid, began), signal)
+                }
                 Order::List => {
                     let (home, processes) = (
                         Arc::clone(&self.files.home),

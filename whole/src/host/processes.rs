@@ -1,7 +1,7 @@
 //! The container's processes, as its `/proc` shows them.
 
 use std::fs::{self, File};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -95,6 +95,16 @@ impl Processes {
         let pids = proc_text::numbers_in(proc.clone()).into_iter().flatten();
         pids.filter(|pid| *pid > 1)
             .map(move |pid| (pid, format!("{proc}/{pid}")))
+    }
+
+    /// Sends a `signal` to the process with this id and start.
+    pub(super) fn signal(&self, (pid, began): (i32, u64), signal: i32) -> Option<()> {
+        let (_, directory) = self.directories().find(|(other, _)| *other == pid)?;
+        // The directory of a process serves as its pidfd.
+        let pidfd = File::open(&directory).ok()?;
+        let text = proc_text::read(format!("{directory}/stat")).ok()?;
+        (Stat::of(&text).get(Field::StartTicks) == Some(began)).then_some(())?;
+        sys::pidfd::send_signal(pidfd.as_fd(), signal).ok()
     }
 
     /// Whether a process or a thread has this id.

@@ -93,6 +93,8 @@ pub(crate) struct Outcome {
     pub(crate) hints: Vec<String>,
     /// The processes at home that have done the job's work.
     pub(crate) remarks: Vec<String>,
+    /// Whether the host could not keep files in its cache.
+    pub(crate) has_full_cache: bool,
     /// See [`Ending`](crate::shared::wire::Ending).
     pub(crate) waited: Duration,
     pub(crate) misses: u64,

@@ -127,6 +127,12 @@ pub enum ToHost {
     Network(News),
     /// Asks for [`ToHome::Processes`].
     List,
+    /// For the [`Process`] with this id and start.
+    Signal {
+        pid: i32,
+        began: u64,
+        signal: i32,
+    },
     /// Answers [`ToHome::Ping`].
     Pong,
     /// Asks for a sign of life.

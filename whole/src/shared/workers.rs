@@ -3,7 +3,9 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
-/// The variables by which tools that use one core by default are given more, and the text before the number.
+/// The tools that use one core by default.
+pub(crate) const WIDENED: [&str; 4] = ["make", "gmake", "cmake", "ctest"];
+/// The variables by which those tools are given more, and the text before the number.
 const WORKER_VARIABLES: [(&str, &str); 3] = [
     ("MAKEFLAGS", "-j"),
     ("CTEST_PARALLEL_LEVEL", ""),

@@ -497,6 +497,12 @@ impl Client {
                 path.display()
             );
         }
+        let hosts = crate::ssh_hosts::configured().unwrap_or_default();
+        ensure!(
+            hosts.is_empty(),
+            "no node daemon runs here, and your ssh hosts need none: they are {}, and `mosctl nodes` shows their state",
+            hosts.join(", ")
+        );
         let paths: Vec<String> = paths
             .iter()
             .map(|path| path.display().to_string())

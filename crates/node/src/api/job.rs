@@ -103,6 +103,15 @@ pub enum Request {
     },
     /// Take in the end of the task that the asking process stands for.
     Task(super::task::End),
+    /// Sends a signal to a process of a whole job, which has no process at home.
+    Signal {
+        /// Its id.
+        pid: i32,
+        /// Its [`Process::began`].
+        began: u64,
+        /// The number of the signal.
+        signal: i32,
+    },
 }
 
 /// A job's answer.
@@ -171,6 +180,9 @@ pub struct Listing {
     pub home: String,
     /// Key of their home node; `None` in a private cluster.
     pub cluster: Option<String>,
+    /// For a container of whole jobs: the processes at home that stand for those.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stand_ins: Option<Vec<i32>>,
     /// Name of that node's [daemon](super::job_daemon), if it is the job's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub daemon: Option<String>,

@@ -98,6 +98,34 @@ pub struct Client {
 }
 
 impl Client {
+    /// Finds the container of whole jobs that lists process `pid`, or for which that stands at home. Only the
+    /// container's word shows that, so a caller must not act on the process of this machine that has that id.
+    pub fn of_whole(pid: i32) -> Option<Client> {
+        let has_it = |job: Client| {
+            let Listing {
+                stand_ins,
+                processes,
+                ..
+            } = job.within(FIND_TIMEOUT).list()?;
+            Ok(stand_ins.is_some_and(|all| {
+                all.contains(&pid) || processes.iter().any(|process| process.pid == pid)
+            }))
+        };
+        let (deputy, _) = ask_all(has_it)
+            .ok()?
+            .into_iter()
+            .find(|(_, has)| matches!(has, Ok(true)))?;
+        Client::of_job(deputy).ok()?
+    }
+
+    /// As [`of_process`](Self::of_process), or else [`of_whole`](Self::of_whole).
+    ///
+    /// # Errors
+    /// Those of the former.
+    pub fn of_any(pid: i32) -> anyhow::Result<Client> {
+        Client::of_process(pid).or_else(|error| Client::of_whole(pid).ok_or(error))
+    }
+
     /// Finds the job that process `pid` belongs to.
     ///
     /// # Errors
@@ -303,6 +331,14 @@ impl Client {
             Reply::Dumped(lines) => Ok(lines.iter().map(|line| shown(line)).collect()),
             _ => anyhow::bail!("unexpected reply from the job"),
         }
+    }
+
+    /// Makes a [`Request::Signal`].
+    ///
+    /// # Errors
+    /// The job refuses, or has ended meanwhile.
+    pub fn signal(self, pid: i32, began: u64, signal: i32) -> anyhow::Result<()> {
+        self.ask(&Request::Signal { pid, began, signal }).map(drop)
     }
 
     /// Asks what process `pid` has done so far.
