@@ -114,7 +114,8 @@ pub(crate) struct Args {
     /// Run the compilers and tests of a command on all machines
     #[arg(long, conflicts_with_all = NOT_FOR_TASKS, help_heading = WHERE)]
     pub(crate) tasks: bool,
-    /// How long an ssh login of -j, or a container of --whole or --tasks, waits for the next job, such as 0, 90s or 2h [default: 10m]
+    /// How long an ssh login of -j, or a container of --whole or --tasks, waits for the next job, such as 0, 90s or 2h
+    /// [default: 10m]
     #[arg(long, value_name = "TIME", requires = "lingering", value_parser = node::linger::parse)]
     #[arg(help_heading = WHERE, hide_short_help = true)]
     pub(crate) linger: Option<std::time::Duration>,

@@ -65,8 +65,8 @@ struct Options {
     /// Instead of clusters, an ordinary user's laptop and a server with a better processor, by ssh. One process computes at a time, there
     #[arg(long, conflicts_with_all = ["nodes", "percent"])]
     server: bool,
-    /// Instead, the everyday jobs of bench/census, on such a laptop with a server that has nothing but sshd: under --whole,
-    /// -j and --tasks. Gives a table of elapsed times
+    /// Instead, the everyday jobs of bench/census, on such a laptop with a server that has nothing but sshd: under
+    /// --whole, -j and --tasks. Gives a table of elapsed times
     #[arg(long, conflicts_with_all = ["nodes", "percent", "server", "cable", "ways", "figures"])]
     census: bool,
     /// The machines of --census

@@ -62,7 +62,8 @@ pub(crate) const PATIENCE: f64 = 0.1;
 pub(crate) const GAP: Duration = Duration::from_millis(100);
 /// Least and most commands for each core of a host that fill the waits of its guests.
 pub(crate) const SPARE_WORK: (f64, f64) = (0.25, 2.0);
-/// Age from which a task gets its core for itself. The gap behind it is then small beside it, and the job may be waiting for it.
+/// Age from which a task gets its core for itself. The gap behind it is then small beside it, and the job may be
+/// waiting for it.
 pub(crate) const LONG_TASK: Duration = Duration::from_secs(2);
 
 // Hosts.

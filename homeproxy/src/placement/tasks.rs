@@ -156,7 +156,8 @@ impl Tasks {
     }
 }
 
-/// Returns the file that process `pid` has executed, and takes what the kernel has added for a script out of its `call`.
+/// Returns the file that process `pid` has executed, and takes what the kernel has added for a script out of its
+/// `call`.
 fn undo_interpreter(pid: i32, new: &NewProgram, call: &mut Invocation) -> Option<Vec<u8>> {
     let file = sys::invocation::executed_path(pid).ok()?;
     let path = Path::new(OsStr::from_bytes(&file));

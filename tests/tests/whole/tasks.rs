@@ -2,8 +2,8 @@
 
 use super::{NOTHING_LEFT, output, run};
 
-/// `./task` computes, and then runs the Python in `X`, for which `where` is `there` or `home`. `job SCRIPT` runs a script
-/// under `--tasks` that has run `./task` once already, so that its next runs are known to compute.
+/// `./task` computes, and then runs the Python in `X`, for which `where` is `there` or `home`. `job SCRIPT` runs a
+/// script under `--tasks` that has run `./task` once already, so that its next runs are known to compute.
 const TASK: &str = r#"cat > task <<'END'
 #!/usr/bin/python3
 import os, signal, subprocess, sys, time
