@@ -200,6 +200,7 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
         user: None,
         hosting: None,
         whole: None,
+        borrowed: Default::default(),
         // A daemon sets its own.
         storage: Storage {
             directory: job.cache.clone(),

@@ -47,6 +47,7 @@ pub(crate) fn of(job: &Job) -> Result<Listing, String> {
         .collect();
     let cluster = job.setup.cluster.as_ref();
     Ok(Listing {
+        stand_ins: None,
         home: job.hosts.nodes.name(HOME_NODE),
         cluster: cluster.map(|own| own.key.clone()),
         daemon: cluster.and_then(|own| own.daemon.clone()),

@@ -79,6 +79,7 @@ fn pass_on(init: i32, user: u32, line: &str) -> anyhow::Result<Reply> {
         Request::List
         | Request::Dump { .. }
         | Request::Task(_)
+        | Request::Signal { .. }
         | Request::Revoke { .. }
         | Request::Migrate { job: true, .. } => {}
         Request::Migrate { pid, .. }

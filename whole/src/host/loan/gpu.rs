@@ -218,7 +218,7 @@ fn soname(library: &Path) -> Option<OsString> {
         .iter()
         .find(|entry| entry.tag32(Little) == Some(DT_SONAME));
     let strings = sections.strings(Little, data, strings).ok()?;
-    let found = entry.and_then(|entry| entry.string(Little, strings).ok());
+    let found = entry.and_then(|entry| strings.get(entry.val32(Little)?).ok());
     Some(OsStr::from_bytes(found.unwrap_or(name(library))).into())
 }
 
