@@ -289,6 +289,10 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
         Request::Lasting { unwanted } => {
             crate::hosting::lasting::of_hosts(daemon, &unwanted).map(Reply::Lasting)
         }
+        Request::LastWords => Ok(Reply::LastWords(match &daemon.purpose {
+            Purpose::SshHome(hosts) => hosts.last_words(),
+            _ => Vec::new(),
+        })),
         Request::Examine => Ok(Reply::Examined(examine::all(daemon))),
         Request::Invite { seconds } => invite(daemon, seconds, false),
         Request::InviteHost { seconds } => invite(daemon, seconds, true),

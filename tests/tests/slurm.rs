@@ -360,7 +360,9 @@ fn a_whole_job_waits_in_the_queue_and_gives_its_node_back() {
         job --there lent=data sh -c 'cp given lent; cp lent/given made; ls /sys/fs/cgroup/memory/slurm*/uid* | grep -c job' 2> second &
         await 'grep -sq queued second'; scancel $blocker; wait $! || cat second
         cmp given made && cmp given data/given && grep -c 'has been allocated' second
-        await '[ -z "$(squeue -h)" ]'"#;
+        await '[ -z "$(squeue -h)" ]'
+        job sh -c 'touch begun; exec sleep 1000' 2> third & await '[ -e begun ]'; scancel $(squeue -ho %i)
+        wait $! || grep -qi 'cancelled\|terminated' third && echo told || cat third"#;
     let user = [
         "setpriv",
         "--reuid",
@@ -371,7 +373,7 @@ fn a_whole_job_waits_in_the_queue_and_gives_its_node_back() {
     ];
     assert_eq!(
         slurm.run(1, &[&user[..], &["bash", "-c", script]].concat()),
-        "1\n1\n"
+        "1\n1\ntold\n"
     );
     slurm.await_nothing_left();
 }

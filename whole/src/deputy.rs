@@ -158,6 +158,14 @@ pub fn serve() -> anyhow::Result<()> {
         bail!("{}", runtime.last_words().as_ref().unwrap_or(why));
     }
     sys::process::discard(2..3)?;
+    let await_end = runtime.take_end();
+    deputy.start("runtime", |deputy| {
+        await_end();
+        // Its exit may have reset the lanes, which would then wait for new connections.
+        if deputy.wait(|state| state.has_ended).lost.is_none() {
+            deputy.lose("it has ended".to_owned());
+        }
+    })?;
     deputy.start("watch", watcher::watch)?;
     deputy.start("twins", network::serve)?;
     deputy.start("tools", tools::serve)?;

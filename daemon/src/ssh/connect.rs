@@ -129,9 +129,6 @@ impl Ssh {
             (ends.context("ssh has no pipes")?, Arc::clone(&ssh.said));
         sys::thread::spawn("ssh-errors", sys::thread::SMALL_STACK_BYTES, move || {
             each_line(errors, |line| {
-                if line.trim_ascii().is_empty() {
-                    return;
-                }
                 let mut said = lock(&said);
                 said.lines.push(shown(String::from_utf8_lossy(line).trim()));
                 let surplus = said.lines.len().saturating_sub(LINES_MAX);
@@ -399,15 +396,25 @@ impl Ssh {
     pub(super) fn show_messages(&self) {
         if let Some(mut terminal) = terminal() {
             // The terminal may be gone.
-            self.take_messages()
+            self.messages()
+                .take()
                 .iter()
                 .for_each(|line| _ = writeln!(terminal, "{line}"));
         }
     }
 
+    pub(super) fn messages(&self) -> Messages {
+        Messages(Arc::clone(&self.said))
+    }
+}
+
+/// What an ssh writes to standard error.
+pub(super) struct Messages(Arc<Mutex<Said>>);
+
+impl Messages {
     /// Returns the lines that the user has not seen.
-    pub(super) fn take_messages(&self) -> Vec<String> {
-        let mut said = lock(&self.said);
+    pub(super) fn take(&self) -> Vec<String> {
+        let mut said = lock(&self.0);
         let first = said.lines.len() - std::mem::take(&mut said.unseen);
         said.lines[first..].to_vec()
     }
@@ -423,6 +430,8 @@ async fn next_line(input: &mut (impl AsyncBufRead + Unpin), key: PublicKey) -> O
             .await
             .ok()
             .filter(|bytes| *bytes > 0)?;
+        // A login that waits in a queue sends these for as long as it does.
+        input.set_limit(input.limit() + u64::from(line == b"\n"));
         if let Some(rest) = line.strip_prefix(mark.as_bytes()) {
             return Some(shown(String::from_utf8_lossy(rest).trim_end()));
         }

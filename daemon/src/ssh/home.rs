@@ -21,6 +21,7 @@ use tokio::sync::Notify;
 
 use super::bundle::Bundle;
 use super::command::has_askpass;
+use super::connect::Messages;
 use super::listen_on_loopback;
 use super::prompts::terminal;
 use super::tunnel::Tunnel;
@@ -51,8 +52,8 @@ pub(crate) struct Hosts {
     awaited: Awaited,
     /// The command behind which their daemons start. Each login takes an allocation, so none is made twice.
     via: Option<String>,
-    /// What that command has said, and the job has not heard.
-    notices: Mutex<Vec<String>>,
+    /// What that command says.
+    messages: OnceLock<Messages>,
     /// Whether the job was started in the foreground of a terminal, and whether long waits are shown there.
     has_terminal: bool,
     shows_progress: bool,
@@ -187,7 +188,7 @@ pub(super) fn run(job: &SshJob) -> anyhow::Result<()> {
         all,
         awaited,
         via: job.via.clone(),
-        notices: Mutex::default(),
+        messages: OnceLock::new(),
         has_terminal,
         shows_progress: job.shows_progress,
         last_logins,

@@ -5,10 +5,10 @@ export SLURM_UNBUFFEREDIO=1
 printf '\n%s via\n' "$key"
 sh -c 'echo $$; eval "exec $1 sh"' --via "$via" | {
     read -r waiting
-    # A command that waits in a queue does not notice the end of the connection. A write does.
-    (trap '' PIPE; while echo >&2; do sleep 1; done; kill "$waiting") < /dev/null > /dev/null &
+    # A command that waits in a queue does not notice that home is gone. A write does.
+    (trap '' PIPE; while sleep 1 > /dev/null && echo; do :; done; kill "$waiting") < /dev/null 2> /dev/null &
     IFS= read -r first
-    kill $! 2> /dev/null
+    { kill $!; wait $!; } 2> /dev/null
     printf '%s\n' "$first"
     # After a lost connection the job needs its allocation to save its changes, and srun would end at a closed pipe.
     cat || cat > /dev/null

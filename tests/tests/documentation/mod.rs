@@ -94,6 +94,7 @@ run! {
     readme: "README.md"
     tutorial: "docs/tutorial.md"
     whole: "docs/whole.md"
+    server: "docs/server.md"
     builds: "docs/builds.md"
     python_and_r: "docs/python-and-r.md"
     long_jobs: "docs/long-jobs.md"
@@ -354,6 +355,7 @@ fn every_option_is_documented() {
         "docs/reference/commands.md",
         "docs/reference/cluster.md",
         "docs/reference/whole.md",
+        "docs/reference/server.md",
     ]
     .map(Page::read);
     let documented: BTreeSet<String> = pages

@@ -58,13 +58,10 @@ fn a_lost_connection_ends_the_allocation_and_asks_for_no_other() {
         &format!("touch granted; {JOB} sh -c 'echo begun > said; exec sleep 999'"),
     );
     site.await_text("said", "begun", 1);
-    site.sh(
-        1,
-        "ss -K dport = :22 > /dev/null; pkill -x ssh || pkill -f 'T h2 sh$' || :",
-    );
+    site.sh(2, "ss -K -Htn state established '( sport = :22 )'");
     let said = Said::at_end_of(job);
     assert!(
-        said.status != 0 && said.stderr.contains("--fetch"),
+        said.status != 0 && said.stderr.contains("the command of --via has ended"),
         "{said:?}"
     );
     site.await_nothing_left(&[1, 2]);

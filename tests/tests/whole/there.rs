@@ -89,7 +89,10 @@ fn a_job_does_not_start_without_its_directories() {
             "--there out/ckpt",
             "/out is missing here: make that directory first",
         ),
-        ("--there a=/etc/passwd", "/etc/passwd is no directory there"),
+        (
+            "--there a=/etc/passwd",
+            "/etc/passwd there: Not a directory",
+        ),
         ("--there /proc/1", "choose another path"),
     ] {
         let said = run(&format!("$W {options} echo run"));

@@ -235,6 +235,12 @@ impl Runtime {
         }
     }
 
+    /// Returns what waits until the runtime has ended, or its daemon is out of reach. It has no last words afterwards.
+    pub(super) fn take_end(&mut self) -> impl FnOnce() + use<> {
+        let events = std::mem::replace(&mut self.events, mpsc::channel().1);
+        move || _ = events.iter().find(|event| matches!(event, Event::Ended(_)))
+    }
+
     /// Waits for its end, if it is our child. One that `is_lost` gets time to save its changes.
     pub(super) fn reap(self, is_lost: bool) {
         let Some(mut child) = self.child else { return };

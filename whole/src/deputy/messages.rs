@@ -99,7 +99,7 @@ impl Deputy {
             }),
             ToHome::Idle { jobs, after } => self.change(|state| state.idle = (jobs, after)),
             ToHome::Closing => self.change(|state| state.is_closing = true),
-            ToHome::Drained => lock(&self.state).has_ended = true,
+            ToHome::Drained => self.change(|state| state.has_ended = true),
             ToHome::Progress(progress) => lock(&self.state).progress = progress,
             ToHome::Processes(processes) => self.change(|state| {
                 (state.processes, state.listings) = (processes, state.listings + 1)

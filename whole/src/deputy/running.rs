@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use nix::poll::PollFlags;
 use nix::time::ClockId;
+use node::api::daemon;
 use node::api::job::shown;
 use sys::thread::lock;
 
@@ -160,7 +161,7 @@ impl<'a> Running<'a> {
         let has_ended = |state: &State| state.jobs.get(&id).is_some_and(|job| job.ending.is_some());
         let ending =
             (self.wait(has_ended)).and_then(|mut state| state.jobs.get_mut(&id)?.ending.take());
-        let reply = match ending {
+        let mut reply = match ending {
             Some(Ok(ending)) => match self.finish(ending, directory) {
                 Some(outcome) => Reply::Ended(Box::new(outcome)),
                 None => self.report_loss(),
@@ -171,6 +172,14 @@ impl<'a> Running<'a> {
             }
             None => self.report_loss(),
         };
+        match &mut reply {
+            _ if self.work != Work::Command => {}
+            Reply::Ended(outcome) if outcome.exit.status != 0 => {
+                outcome.problems.extend(self.words_of_queue())
+            }
+            Reply::Lost(lines) => _ = lines.splice(..0, self.words_of_queue()),
+            _ => {}
+        }
         if self.work == Work::Task && !matches!(reply, Reply::Lost(_)) {
             self.tell_arrival(|job| job.has_arrived);
         }
@@ -186,6 +195,15 @@ impl<'a> Running<'a> {
             };
             self.deputy.change(|state| state.leave_untold(lines));
         })
+    }
+
+    /// Returns what the command of `--via` has said, such as that the time limit is reached.
+    fn words_of_queue(&self) -> Vec<String> {
+        let ask = |name| daemon::Client::of_job(Some(name))?.ask(&daemon::Request::LastWords);
+        match self.deputy.setup.route.way.daemon().map(ask) {
+            Some(Ok(daemon::Reply::LastWords(lines))) => lines,
+            _ => Vec::new(),
+        }
     }
 
     fn finish(&mut self, ending: Ending, directory: &Path) -> Option<Outcome> {

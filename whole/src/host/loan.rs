@@ -89,11 +89,6 @@ impl Loan {
                 None => loan.of_own_host(there, inner),
             };
             let bind = bind.with_context(|| format!("--there {}", there.path.display()))?;
-            ensure!(
-                bind.is_directory(),
-                "--there: {} is no directory there",
-                bind.source.display()
-            );
             loan.directories.push((there.clone(), bind));
         }
         Ok(loan)
@@ -145,7 +140,7 @@ fn of_member(there: &There, lent: &Lent, inner: PathBuf) -> anyhow::Result<Bind>
             .directories
             .iter()
             .filter_map(|top| top.canonicalize().ok());
-        path.is_absolute() && tops.any(|top| bind.source.starts_with(top))
+        path.is_absolute() && bind.is_directory() && tops.any(|top| bind.source.starts_with(top))
     };
     Bind::new(path, inner).ok().filter(is_lent).with_context(|| {
         format!("it lends no directory {}, until its owner lists one in guests.lend of its configuration", path.display())

@@ -134,6 +134,8 @@ pub enum Request {
         /// Empty it first.
         clear: bool,
     },
+    /// What the command of `--via` has said since the job began.
+    LastWords,
     /// The lasting directories of the ssh hosts.
     Lasting {
         /// The names of those that are to be removed.
@@ -184,6 +186,8 @@ pub enum Reply {
     Events(Vec<Event>),
     /// To [`Request::Cache`].
     Cache(Vec<Cached>),
+    /// To [`Request::LastWords`].
+    LastWords(Vec<String>),
     /// To [`Request::Lasting`].
     Lasting(Vec<crate::lasting::Lasting>),
     /// A line for the user, before the reply to [`Request::Hold`].

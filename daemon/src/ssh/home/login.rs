@@ -142,9 +142,8 @@ impl<'a> Login<'a> {
             return self.bootstrap(ssh, pipes, "host").await;
         };
         ssh.queue(pipes, self.daemon.me, via).await?;
-        let started = self.bootstrap(ssh, pipes, "step").await;
-        lock(&self.hosts.notices).extend(ssh.take_messages());
-        started
+        self.hosts.messages.get_or_init(|| ssh.messages());
+        self.bootstrap(ssh, pipes, "step").await
     }
 
     /// Makes the first connection.
@@ -196,7 +195,6 @@ impl<'a> Login<'a> {
             loop {
                 sleep(LOOK_EVERY).await;
                 if ssh.is_queued() {
-                    lock(&self.hosts.notices).extend(ssh.take_messages());
                     continue;
                 }
                 let idle = ssh.idle_for();

@@ -16,6 +16,7 @@ use sys::thread::lock;
 use super::last_login::LastLogin;
 use super::{Host, Hosts, LOOK_EVERY, Status};
 use crate::config::Config;
+use crate::ssh::connect::Messages;
 use crate::ssh::prompts::terminal;
 
 /// Time that a host which has failed gets to show that it is back, even if the job is over sooner.
@@ -139,8 +140,14 @@ impl Hosts {
         Ok(self.warnings())
     }
 
+    /// Returns what the command of `--via` has said since the job began, and why it has ended.
+    pub(crate) fn last_words(&self) -> Vec<String> {
+        let with_end = |messages: &Messages| [messages.take(), self.warnings()].concat();
+        self.messages.get().map(with_end).unwrap_or_default()
+    }
+
     fn pass_notices_on(&self, client: &UnixStream) -> anyhow::Result<()> {
-        let lines = std::mem::take(&mut *lock(&self.notices));
+        let lines = self.messages.get().map(Messages::take).unwrap_or_default();
         let tell = |line| json_line::write(client, &Ok::<_, String>(Reply::Notice(line)));
         Ok(lines.into_iter().try_for_each(tell)?)
     }
