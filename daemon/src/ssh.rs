@@ -1,9 +1,9 @@
 //! The cluster of `mosexec --ssh`: a star of ssh connections, which lasts as long as its job, or lingers for the next one.
 //!
 //! mosexec starts a daemon at home (`home.rs`), which runs ssh for each host (`command.rs`, `connect.rs`). A shell script there
-//! (`start.sh`, behind `via.sh` under `--via`) fetches the programs unless it has them (`bundle.rs`), and starts the host's daemon (`host.rs`). A tunnel
-//! over standard input and output (`tunnel.rs`) carries the connections of both daemons and of the job, and the host's load
-//! in place of gossip.
+//! (`start.sh`, behind `via.sh` under `--via`) fetches the programs unless it has them (`bundle.rs`), and starts the
+//! host's daemon (`host.rs`). A tunnel over standard input and output (`tunnel.rs`) carries the connections of both
+//! daemons and of the job, and the host's load in place of gossip.
 
 mod bundle;
 mod command;

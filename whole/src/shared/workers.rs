@@ -26,7 +26,8 @@ pub(crate) fn add_workers(environment: &mut Vec<(OsString, OsString)>, workers: 
     }
 }
 
-/// Adds `-jN` to `MAKEFLAGS`: behind the first word, which may be letters without a dash, and before the user's options, which win.
+/// Adds `-jN` to `MAKEFLAGS`: behind the first word, which may be letters without a dash, and before the user's
+/// options, which win.
 fn with_option(flags: &[u8], option: &str) -> OsString {
     let first = flags.split(|byte| *byte == b' ').next().unwrap_or_default();
     let letters = if first.iter().all(u8::is_ascii_alphanumeric) {

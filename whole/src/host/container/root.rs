@@ -124,7 +124,8 @@ pub(crate) fn mount(ids: Ids, loan: &Loan) -> anyhow::Result<(&'static str, File
     Ok((place, device))
 }
 
-/// Completes the tree at `place`, and makes it the root. Of this machine's files only those that are `lent` stay in reach.
+/// Completes the tree at `place`, and makes it the root. Of this machine's files only those that are `lent` stay in
+/// reach.
 pub(crate) fn enter<'a>(
     place: &str,
     lent: impl Iterator<Item = (&'a Bind, File)>,
