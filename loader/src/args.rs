@@ -111,7 +111,7 @@ pub(crate) struct Args {
     /// Run the whole job on one host, with your files
     #[arg(long, conflicts_with_all = NOT_FOR_WHOLE, help_heading = WHERE)]
     pub(crate) whole: bool,
-    /// Run the compilers and tests of a command on all machines
+    /// Run its compilers and tests on all machines
     #[arg(long, conflicts_with_all = NOT_FOR_TASKS, help_heading = WHERE)]
     pub(crate) tasks: bool,
     /// How long an ssh login of -j, or a container of --whole or --tasks, waits for the next job, such as 0, 90s or 2h
@@ -148,7 +148,8 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with_all = ["on", "home"], help_heading = WHERE, hide_short_help = true)]
     pub(crate) spare_home: bool,
     /// Start on this node; with -j, use all its cores
-    #[arg(long, value_name = "NODE", conflicts_with_all = ["home", "best"], help_heading = WHERE)]
+    #[arg(long, value_name = "NODE", conflicts_with_all = ["home", "best"])]
+    #[arg(help_heading = WHERE, hide_short_help = true)]
     on: Option<String>,
     /// Start here; only migrate moves its processes away
     #[arg(long, conflicts_with = "best", help_heading = WHERE, hide_short_help = true)]
@@ -197,7 +198,7 @@ pub(crate) struct Args {
     #[arg(long, help_heading = SAFETY, hide_short_help = true)]
     pub(crate) no_write_behind: bool,
     /// Keep snapshots at home, so that the job outlives a host
-    #[arg(long, help_heading = SAFETY)]
+    #[arg(long, help_heading = SAFETY, hide_short_help = true)]
     pub(crate) survive: bool,
     /// Wait for a silent host whose guests would be lost or start again, such as 90s, 2h or forever [default: 15m]
     #[arg(long, value_name = "TIME", value_parser = node::host_timeout::parse)]
