@@ -126,6 +126,9 @@ pub(crate) struct Args {
     /// With --whole: give the job the host's GPUs
     #[arg(long, requires = "whole", help_heading = WHERE, hide_short_help = true)]
     pub(crate) gpu: bool,
+    /// With --whole: use the host's network instead of this machine's
+    #[arg(long, requires = "whole", conflicts_with = "confine", help_heading = WHERE, hide_short_help = true)]
+    pub(crate) host_network: bool,
     /// With --whole --ssh HOST: start behind this command of the host, such as 'srun -c8'
     #[arg(long, value_name = "COMMAND", requires_all = ["whole", "ssh"], value_parser = clap::builder::NonEmptyStringValueParser::new())]
     #[arg(help_heading = WHERE, hide_short_help = true)]

@@ -31,6 +31,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Ran> {
         borrowed: Borrowed {
             directories,
             gpu: args.gpu,
+            network: args.host_network,
         },
         // At home nothing would confine the job.
         or_home: args.or_home || project.or_home && !args.confine,

@@ -40,6 +40,7 @@ use files::saver::Saver;
 use files::shared_memory::Pass;
 use files::{Files, chunks, log_sender, prefetch, watchers};
 use fuse::kernel;
+use fuse::points::Points;
 use jobs::{Jobs, Order};
 use keeper::Keeper;
 use loan::Loan;
@@ -114,7 +115,12 @@ pub fn run(
         bail!("home has begun with an unexpected message");
     };
     let home = Outbox::start(sender)?;
-    let files = Arc::new(Files::new(&welcome, setup, &home)?);
+    let files = Arc::new(Files::new(
+        &welcome,
+        &setup.storage,
+        Points::new(&loan),
+        &home,
+    )?);
     kernel::connect(&files, container.take_root()?, ids)?;
     prefetch::start(&files)?;
     let saver = Arc::new(Saver::new(&files, Shelf::new(setup, welcome.identity)));
@@ -154,7 +160,7 @@ pub fn run(
         saver: Arc::clone(&saver),
         locks: Locks::start(&files, &questions)?,
         output_locks: OutputLocks::default(),
-        network: Network::start(&files, &questions, entered.factory.into())
+        network: Network::start(&files, &questions, entered.factory.into(), loan.has_network)
             .context("set up the container's network")?,
         questions,
         files: Arc::clone(&files),

@@ -228,3 +228,33 @@ fn the_lasting_directories_of_a_host_are_listed_and_removed_from_home() {
     );
     site.await_nothing_left(&[1, 2]);
 }
+
+#[test]
+fn a_host_without_network_namespaces_serves_a_job_that_asks_for_its_network() {
+    let Some(site) = Site::of(1) else { return };
+    // The limit holds within a user namespace, so the job starts behind one.
+    site.sh(
+        2,
+        r#"printf '#!/bin/sh\nexec unshare -r sh -c "echo 0 > /proc/sys/user/max_net_namespaces; exec $1"' > strict; chmod +x strict
+        echo 'nameserver 10.77.0.2' > /run/resolver; mount --bind /run/resolver /etc/resolv.conf"#,
+    );
+    let said = site.sh(
+        1,
+        r#"cat > job <<'END'
+import socket
+print(socket.create_connection(("127.0.0.1", 22)).recv(4), open("/etc/resolv.conf").read().strip())
+own = socket.create_server(("127.0.0.1", 0)); socket.create_connection(own.getsockname())
+agent = socket.socket(socket.AF_UNIX); agent.connect("agent"); print(agent.recv(4))
+END
+        python3 -c 'import socket; s = socket.socket(socket.AF_UNIX); s.bind("new"); s.listen(); __import__("os").rename("new", "agent"); s.accept()[0].send(b"home")' &
+        until [ -e agent ]; do sleep 0.02; done
+        mosexec -q --whole --ssh h2 --via $PWD/strict true 2>&1
+        mosexec -q --whole --ssh h2 --via $PWD/strict --host-network python3 job; wait"#,
+    );
+    assert_eq!(
+        said,
+        "mosexec: --whole on h2: it forbids network namespaces (user.max_net_namespaces is 0): add --host-network\n\
+         b'SSH-' nameserver 10.77.0.2\nb'home'\n"
+    );
+    site.await_nothing_left(&[1, 2]);
+}

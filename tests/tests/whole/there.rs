@@ -119,6 +119,7 @@ fn a_member_lends_only_what_its_configuration_lists() {
         ("--there=lent=/usr", "guests.lend"),
         ("--there=lent", "no lasting"),
         ("--gpu", "guests.gpu"),
+        ("--host-network", "does not lend its network"),
     ] {
         let said = whole(option);
         assert!(said.status == 125 && said.stderr.contains(why), "{said:?}");

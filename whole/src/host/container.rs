@@ -34,8 +34,7 @@ const NAMESPACES: i32 = libc::CLONE_NEWUSER
     | libc::CLONE_NEWNS
     | libc::CLONE_NEWPID
     | libc::CLONE_NEWUTS
-    | libc::CLONE_NEWIPC
-    | libc::CLONE_NEWNET;
+    | libc::CLONE_NEWIPC;
 
 /// Dropping it kills all of its processes.
 pub(super) struct Container {
@@ -55,6 +54,10 @@ pub(super) struct Entered {
     pub(super) calls: OwnedFd,
     /// The socket on which its init is asked for new sockets.
     pub(super) factory: OwnedFd,
+}
+
+fn lacks_networks() -> bool {
+    sys::proc_text::read("/proc/sys/user/max_net_namespaces").is_ok_and(|limit| limit.trim() == "0")
 }
 
 fn mounted(root: NodeId, is_read_only: bool, files: Vec<OwnedFd>) -> Option<Mounted> {
@@ -82,7 +85,14 @@ impl Container {
             "its kernel.yama.ptrace_scope is 3, so the locks and sockets of jobs cannot be served: its administrator has to set a lower one, and reboot"
         );
         let (socket, of_init) = UnixStream::pair().context("make a socket")?;
-        let init = match process::fork_into(NAMESPACES).map_err(refused)? {
+        let forked = match loan.has_network {
+            true => process::fork_into(NAMESPACES).map_err(refused),
+            false => process::fork_into(NAMESPACES | libc::CLONE_NEWNET).map_err(|error| match lacks_networks() {
+                true => anyhow!("it forbids network namespaces (user.max_net_namespaces is 0): add --host-network"),
+                false => refused(error),
+            }),
+        };
+        let init = match forked? {
             Side::Parent(pid) => pid,
             Side::Child => {
                 drop(socket);

@@ -26,7 +26,7 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock, RwLock};
 use std::time::{Duration, Instant};
 
 use foldhash::{HashMap, HashSet};
-use protocol::messages::supervisor_setup::RuntimeSetup;
+use protocol::messages::supervisor_setup::Storage;
 use protocol::window::{Requests, Sent};
 use replica::{Effect, NodeId, Refusal, Replica, Request, Seq, SpoolId};
 use sys::thread::lock;
@@ -112,10 +112,10 @@ pub(super) struct State {
 impl Files {
     pub(super) fn new(
         welcome: &Welcome,
-        setup: &RuntimeSetup,
+        storage: &Storage,
+        points: Points,
         home: &Arc<Outbox<ToHome>>,
     ) -> anyhow::Result<Files> {
-        let storage = &setup.storage;
         let chunks = Chunks::new(storage, welcome.identity, home);
         let state = State {
             replica: Replica::new(welcome.root.clone(), welcome.device),
@@ -142,7 +142,7 @@ impl Files {
             kernel: Kernel::default(),
             mappings: Mappings::default(),
             stale: Stale::default(),
-            points: Points::new(&setup.borrowed.directories),
+            points,
             watchers: Watchers::default(),
             actors: actors::Actors::default(),
             fifos: OnceLock::new(),

@@ -1,4 +1,4 @@
-//! What a container has of its host: the directories of `--there`, and the [GPUs](gpu).
+//! What a container has of its host: the directories of `--there`, the [GPUs](gpu), and the network.
 //!
 //! The runtime finds and checks the files. The init opens them while it still sees the host's tree, and binds them
 //! below the container's `/dev`. From there each directory is bound on its [mount point](super::fuse::points).
@@ -16,10 +16,14 @@ use protocol::messages::supervisor_setup::{Borrowed, Lent, Origin, There};
 
 /// Where the directories are within `/dev`.
 const STASH: &str = ".there";
+/// It names the name servers, which belong to a network.
+const RESOLVER: &str = "/etc/resolv.conf";
 
 #[derive(Default)]
 pub(crate) struct Loan {
-    pub(crate) directories: Vec<(There, Bind)>,
+    /// The files that cover paths of home: the directories, and the resolver's configuration.
+    pub(crate) shown: Vec<(There, Bind)>,
+    pub(crate) has_network: bool,
     gpu: gpu::Files,
     /// Those of lasting directories.
     _locks: Vec<File>,
@@ -89,7 +93,15 @@ impl Loan {
                 None => loan.of_own_host(there, inner),
             };
             let bind = bind.with_context(|| format!("--there {}", there.path.display()))?;
-            loan.directories.push((there.clone(), bind));
+            loan.shown.push((there.clone(), bind));
+        }
+        if borrowed.network {
+            ensure!(
+                lent.is_none(),
+                "a member of a cluster does not lend its network: leave --host-network out, or use --ssh"
+            );
+            loan.has_network = true;
+            loan.shown.extend(resolver(&borrowed.directories));
         }
         Ok(loan)
     }
@@ -116,7 +128,7 @@ impl Loan {
     }
 
     pub(crate) fn binds(&self) -> impl Iterator<Item = &Bind> {
-        self.directories
+        self.shown
             .iter()
             .map(|(_, bind)| bind)
             .chain(&self.gpu.binds)
@@ -126,6 +138,25 @@ impl Loan {
     pub(crate) fn adapt(&self, environment: &mut Vec<(OsString, OsString)>) {
         self.gpu.adapt(environment);
     }
+}
+
+/// Returns the host's [`RESOLVER`], if it has that file and none of the `directories` covers it.
+fn resolver(directories: &[There]) -> Option<(There, Bind)> {
+    let path = PathBuf::from(RESOLVER);
+    let bind = Bind::new(&path, Path::new(STASH).join("resolver")).ok()?;
+    let is_free = !directories
+        .iter()
+        .any(|there| path.starts_with(&there.path));
+    is_free.then(|| {
+        (
+            There {
+                path: path.clone(),
+                anchor: path.clone(),
+                origin: Origin::Existing(path),
+            },
+            bind,
+        )
+    })
 }
 
 /// All refusals are alike: they must not tell which other files a member has.
@@ -168,7 +199,7 @@ fn a_member_lends_nothing_outside_of_its_list() {
         Loan::take(
             &Borrowed {
                 directories: vec![there],
-                gpu: false,
+                ..Borrowed::default()
             },
             Some(&lent),
         )
@@ -181,8 +212,8 @@ fn a_member_lends_nothing_outside_of_its_list() {
     assert!(!at("lent/new").exists() && !is_given(Origin::Lasting("0".repeat(32))));
     let refusal = Loan::take(
         &Borrowed {
-            directories: Vec::new(),
             gpu: true,
+            ..Borrowed::default()
         },
         Some(&lent),
     )

@@ -1,5 +1,7 @@
 //! Home's network in a container. Every address is local on the container's loopback. So a job's sockets are real ones,
 //! and their peers are *stand-ins*: sockets of this process that have the addresses of the true peers.
+//!
+//! A container with its host's network has only those of home's sockets that are files.
 
 mod connections;
 mod datagrams;
@@ -36,7 +38,8 @@ pub(super) struct Network {
     files: Arc<Files>,
     questions: Arc<Questions>,
     factory: Factory,
-    wire: packets::Wire,
+    /// `None`: the network is the host's.
+    wire: Option<packets::Wire>,
     table: Mutex<Table>,
     filled: Condvar,
     pub(super) connections: Connections,
@@ -55,18 +58,20 @@ impl Table {
 }
 
 impl Network {
-    /// Brings the container's loopback up. Its init makes sockets when it is asked on `factory`.
+    /// Brings the container's loopback up, unless its network `is_of_host`.
+    /// Its init makes sockets when it is asked on `factory`.
     pub(super) fn start(
         files: &Arc<Files>,
         questions: &Arc<Questions>,
         factory: UnixStream,
+        is_of_host: bool,
     ) -> io::Result<Arc<Network>> {
         let factory = Factory::new(factory);
-        routes::bring_up(&factory)?;
+        let open_wire = || routes::bring_up(&factory).and_then(|()| packets::Wire::open(&factory));
         let network = Arc::new(Network {
             files: Arc::clone(files),
             questions: Arc::clone(questions),
-            wire: packets::Wire::open(&factory)?,
+            wire: (!is_of_host).then(open_wire).transpose()?,
             factory,
             table: Mutex::new(Table {
                 addresses: Addresses::default(),
@@ -78,8 +83,8 @@ impl Network {
         });
         let own = Arc::clone(&network);
         threads::spawn("datagrams", move || {
-            loop {
-                own.wire.await_datagram();
+            while let Some(wire) = &own.wire {
+                wire.await_datagram();
                 own.change(|table| own.forward_datagrams(table));
             }
         })?;
@@ -130,10 +135,18 @@ impl Network {
             return Ok(Verdict::Proceed);
         };
         if call.number() == libc::SYS_listen {
-            return self.listen(call, &socket, kind);
+            let is_relayed = self.wire.is_some() || socket.local_addr()?.as_pathname().is_some();
+            return if is_relayed {
+                self.listen(call, &socket, kind)
+            } else {
+                Ok(Verdict::Proceed)
+            };
         }
         match (call.number(), Address::of(call, &socket)?, kind) {
             (_, None, _) | (libc::SYS_bind, Some(Address::Path(_)), _) => Ok(Verdict::Proceed),
+            (_, Some(Address::Internet(_) | Address::Abstract(_)), _) if self.wire.is_none() => {
+                Ok(Verdict::Proceed)
+            }
             (libc::SYS_bind, Some(Address::Internet(at)), _) => self.bind(call, &socket, kind, at),
             (libc::SYS_bind, Some(Address::Abstract(_)), Kind::Datagram) => Ok(Verdict::Proceed),
             (libc::SYS_bind, Some(Address::Abstract(name)), _) => {
@@ -151,6 +164,7 @@ impl Network {
     /// Takes in home's news.
     pub(super) fn hear(&self, news: News) {
         match news {
+            News::Addresses(_) | News::Accepted { ends: Some(_), .. } if self.wire.is_none() => {}
             News::Addresses(addresses) => {
                 let mut table = lock(&self.table);
                 routes::follow(&self.factory, &table.addresses, &addresses);

@@ -184,6 +184,8 @@ pub struct Borrowed {
     pub directories: Vec<There>,
     /// Whether it has the host's GPUs.
     pub gpu: bool,
+    /// Whether it has the host's network in place of home's.
+    pub network: bool,
 }
 
 /// A directory of the host in a container.

@@ -18,7 +18,9 @@ pub(super) fn rows(loan: &Loan) -> impl Iterator<Item = (i64, When, Action)> {
         (libc::SYS_rmdir, When::Always),
         (libc::SYS_unlinkat, When::Is(2, libc::AT_REMOVEDIR as u32)),
     ];
-    let needed = all.into_iter().filter(|_| !loan.directories.is_empty());
+    let needed = all
+        .into_iter()
+        .filter(|_| loan.shown.iter().any(|(_, bind)| bind.is_directory()));
     needed.map(|(number, when)| (number, when, Action::Notify))
 }
 
@@ -32,7 +34,7 @@ pub(crate) fn serve(call: &Call<'_>, loan: &Loan) -> Option<io::Result<Verdict>>
     let is_empty = || {
         let path = call.path(index).ok()?;
         let mut named = loan
-            .directories
+            .shown
             .iter()
             .filter(|(there, _)| there.path.file_name() == path.file_name())
             .peekable();

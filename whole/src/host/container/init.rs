@@ -108,7 +108,9 @@ fn prepare(parent: &UnixStream, ids: Ids, loan: &Loan) -> anyhow::Result<(UnixSt
     root::enter(place, loan.binds().zip(lent))?;
     nix::unistd::sethostname(std::ffi::OsStr::from_bytes(&hostname))
         .context("set the host name")?;
-    network::configure();
+    if !loan.has_network {
+        network::configure();
+    }
     let limit = sys::proc_text::read("/proc/sys/kernel/pid_max")
         .ok()
         .and_then(|text| text.trim().parse().ok());

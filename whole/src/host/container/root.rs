@@ -166,7 +166,7 @@ fn stash(own: &Bind, file: &File) -> anyhow::Result<()> {
 /// Mounts each directory of a `loan` on its point, unless it is there. The kernel detaches it if home removes a
 /// directory above.
 pub(crate) fn show(loan: &Loan) -> anyhow::Result<()> {
-    for (there, own) in &loan.directories {
+    for (there, own) in &loan.shown {
         if !fs::metadata(&there.path).is_ok_and(|found| own.is(&found)) {
             bind(Path::new("/dev").join(&own.inner), &there.path)
                 .with_context(|| format!("show its directory at {}", there.path.display()))?;

@@ -4,8 +4,9 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-use protocol::messages::supervisor_setup::There;
 use replica::{Kind, Name, NodeId, Replica, Stat};
+
+use crate::host::loan::Loan;
 
 /// The ids of points descend from it.
 const LAST: u64 = u64::MAX - 1;
@@ -14,9 +15,9 @@ const LAST: u64 = u64::MAX - 1;
 pub(crate) struct Points(Vec<(PathBuf, Stat)>);
 
 impl Points {
-    pub(crate) fn new(directories: &[There]) -> Points {
+    pub(crate) fn new(loan: &Loan) -> Points {
         let mut all = Vec::<(PathBuf, Stat)>::new();
-        for there in directories {
+        for (there, bind) in &loan.shown {
             for path in there
                 .path
                 .ancestors()
@@ -26,7 +27,11 @@ impl Points {
                 let stat = Stat {
                     node: NodeId(id),
                     ino: id,
-                    kind: Kind::Directory,
+                    kind: if bind.is_directory() {
+                        Kind::Directory
+                    } else {
+                        Kind::File
+                    },
                     // A point that has lost its mount must not pass for an empty directory.
                     mode: if path == there.path { 0 } else { 0o555 },
                     nlink: 1,

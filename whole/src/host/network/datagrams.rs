@@ -138,10 +138,11 @@ impl Network {
 
     /// Sends home what has been captured.
     pub(super) fn forward_datagrams(&self, table: &mut Table) {
+        let Some(wire) = &self.wire else { return };
         let mut room = std::mem::take(&mut table.datagrams.room);
         room.resize(packets::BYTES_MAX, 0);
         for _ in 0..BURST {
-            let Some((ends @ Ends { to, .. }, bytes)) = self.wire.capture(&mut room) else {
+            let Some((ends @ Ends { to, .. }, bytes)) = wire.capture(&mut room) else {
                 break;
             };
             table
@@ -172,6 +173,7 @@ impl Network {
 
     /// Gives the socket of a twin what that has received from `peer`.
     pub(super) fn deliver(&self, twin: Twin, peer: SocketAddr, bytes: Result<ByteBuf, i32>) {
+        let Some(wire) = &self.wire else { return };
         let mut table = lock(&self.table);
         let own = match twin {
             Twin::Sender(own) => {
@@ -197,8 +199,8 @@ impl Network {
             to: own,
         };
         match bytes {
-            Ok(bytes) => self.wire.send_datagram(ends, &bytes),
-            Err(errno) => self.wire.refuse_datagram(ends.reversed(), errno),
+            Ok(bytes) => wire.send_datagram(ends, &bytes),
+            Err(errno) => wire.refuse_datagram(ends.reversed(), errno),
         }
     }
 }

@@ -133,7 +133,8 @@ impl Network {
                 Ok(()) | Err(libc::ETIMEDOUT) => {}
                 Err(errno) => network
                     .wire
-                    .refuse_connection(Ends { from, to }, next, errno),
+                    .iter()
+                    .for_each(|wire| wire.refuse_connection(Ends { from, to }, next, errno)),
             }
         });
         Ok(())

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use rustix::fs::FileType;
 use socket2::{Domain, SockAddr, Socket, Type};
 use sys::thread::lock;
@@ -132,9 +133,13 @@ impl Network {
         )?)?;
         listener.listen(1)?;
         socket.connect(&listener.local_addr()?)?;
-        Ok(listener
-            .accept4(libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK)?
-            .0)
+        // In the host's network other users can reach that name, and must not get the peer at home.
+        loop {
+            let (stand_in, _) = listener.accept4(libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK)?;
+            if getsockopt(&stand_in, PeerCredentials)?.pid() == std::process::id().cast_signed() {
+                return Ok(stand_in);
+            }
+        }
     }
 
     pub(super) fn listen_at_file(
