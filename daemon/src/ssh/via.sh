@@ -1,6 +1,7 @@
 # Starts a shell behind a command such as srun, for any POSIX shell. Home sets these before:
 #   key     its public key, which also marks the lines for it     via     the command
 # Home sends that shell's script when it is asked. Without this variable srun holds an unfinished line back.
+# shellcheck shell=sh disable=SC2154
 export SLURM_UNBUFFEREDIO=1
 printf '\n%s via\n' "$key"
 sh -c 'echo $$; eval "exec $1 sh"' --via "$via" | {

@@ -249,7 +249,7 @@ END
         python3 -c 'import socket; s = socket.socket(socket.AF_UNIX); s.bind("new"); s.listen(); __import__("os").rename("new", "agent"); s.accept()[0].send(b"home")' &
         until [ -e agent ]; do sleep 0.02; done
         mosexec -q --whole --ssh h2 --via $PWD/strict true 2>&1
-        mosexec -q --whole --ssh h2 --via $PWD/strict --host-network python3 job; wait"#,
+        mosexec -q --whole --ssh h2 --via $PWD/strict --host-network python3 job 2>&1 || kill $!"#,
     );
     assert_eq!(
         said,
