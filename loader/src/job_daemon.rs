@@ -41,6 +41,7 @@ pub(crate) fn join(args: &Args) -> anyhow::Result<Option<Held>> {
         hosts: &hosts,
         awaited,
         via: None,
+        needs_guests: true,
         shows_progress: args.shows_progress(),
     };
     let held = match args.jobs {

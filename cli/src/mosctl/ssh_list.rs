@@ -35,6 +35,7 @@ pub(super) fn connect(cli: &Cli) -> anyhow::Result<Option<Held>> {
         hosts: &hosts,
         awaited,
         via: None,
+        needs_guests: true,
         shows_progress: false,
     };
     let held = login.private()?;

@@ -186,6 +186,9 @@ pub fn namespace_hint(error: &io::Error) -> String {
             let own = std::env::current_exe().unwrap_or_default();
             format!("; AppArmor forbids them, until the administrator runs: {}", allow_namespaces(&own))
         }
+        io::ErrorKind::StorageFull if setting("user/max_net_namespaces").is_some_and(|limit| limit == "0") => {
+            "; user.max_net_namespaces is 0, so only `mosexec --whole --host-network` works".to_owned()
+        }
         io::ErrorKind::StorageFull => "; a limit is reached or 0, which the administrator finds by: sysctl -ar 'max_.*_namespaces'".to_owned(),
         _ if confinement::filters() > 0 => {
             "; a seccomp filter of this login or container may forbid them, which its administrator lifts by RestrictNamespaces=no \

@@ -52,6 +52,8 @@ pub(crate) struct Hosts {
     awaited: Awaited,
     /// The command behind which their daemons start. Each login takes an allocation, so none is made twice.
     via: Option<String>,
+    /// See [`SshJob::needs_guests`].
+    needs_guests: bool,
     /// What that command says.
     messages: OnceLock<Messages>,
     /// Whether the job was started in the foreground of a terminal, and whether long waits are shown there.
@@ -188,6 +190,7 @@ pub(super) fn run(job: &SshJob) -> anyhow::Result<()> {
         all,
         awaited,
         via: job.via.clone(),
+        needs_guests: job.needs_guests,
         messages: OnceLock::new(),
         has_terminal,
         shows_progress: job.shows_progress,

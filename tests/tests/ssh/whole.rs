@@ -248,12 +248,12 @@ agent = socket.socket(socket.AF_UNIX); agent.connect("agent"); print(agent.recv(
 END
         python3 -c 'import socket; s = socket.socket(socket.AF_UNIX); s.bind("new"); s.listen(); __import__("os").rename("new", "agent"); s.accept()[0].send(b"home")' &
         until [ -e agent ]; do sleep 0.02; done
-        mosexec -q --whole --ssh h2 --via $PWD/strict true 2>&1
+        mosexec -q --whole --ssh h2 --via $PWD/strict true 2>&1 | grep -o 'only .*'
         mosexec -q --whole --ssh h2 --via $PWD/strict --host-network python3 job 2>&1 || kill $!"#,
     );
     assert_eq!(
         said,
-        "mosexec: --whole on h2: it forbids network namespaces (user.max_net_namespaces is 0): add --host-network\n\
+        "only `mosexec --whole --host-network` works\n\
          b'SSH-' nameserver 10.77.0.2\nb'home'\n"
     );
     site.await_nothing_left(&[1, 2]);

@@ -152,6 +152,7 @@ fn log_in(options: &Options, hosts: &[String]) -> anyhow::Result<(Held, Status)>
             Awaited::Named
         },
         via: options.via.as_deref(),
+        needs_guests: !options.borrowed.network,
         shows_progress: options.shows_progress,
     };
     let held = login.shared(Duration::ZERO)?;

@@ -56,10 +56,6 @@ pub(super) struct Entered {
     pub(super) factory: OwnedFd,
 }
 
-fn lacks_networks() -> bool {
-    sys::proc_text::read("/proc/sys/user/max_net_namespaces").is_ok_and(|limit| limit.trim() == "0")
-}
-
 fn mounted(root: NodeId, is_read_only: bool, files: Vec<OwnedFd>) -> Option<Mounted> {
     let [channel, place] = files.try_into().ok()?;
     Some(Mounted {
@@ -85,14 +81,12 @@ impl Container {
             "its kernel.yama.ptrace_scope is 3, so the locks and sockets of jobs cannot be served: its administrator has to set a lower one, and reboot"
         );
         let (socket, of_init) = UnixStream::pair().context("make a socket")?;
-        let forked = match loan.has_network {
-            true => process::fork_into(NAMESPACES).map_err(refused),
-            false => process::fork_into(NAMESPACES | libc::CLONE_NEWNET).map_err(|error| match lacks_networks() {
-                true => anyhow!("it forbids network namespaces (user.max_net_namespaces is 0): add --host-network"),
-                false => refused(error),
-            }),
+        let network = if loan.has_network {
+            0
+        } else {
+            libc::CLONE_NEWNET
         };
-        let init = match forked? {
+        let init = match process::fork_into(NAMESPACES | network).map_err(refused)? {
             Side::Parent(pid) => pid,
             Side::Child => {
                 drop(socket);

@@ -108,6 +108,8 @@ pub struct SshJob {
     pub awaited: Awaited,
     /// The command of a host behind which its daemon starts.
     pub via: Option<String>,
+    /// Whether a host is refused that cannot run guests. A container with its network needs less.
+    pub needs_guests: bool,
     /// Whether a long wait for them is shown on the terminal.
     pub shows_progress: bool,
     /// For how long its logins wait for the next job; `None`: they serve no other.

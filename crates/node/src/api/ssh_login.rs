@@ -27,6 +27,8 @@ pub struct Login<'a> {
     pub awaited: Awaited,
     /// The command of a host behind which its daemon starts. No other job shares such a login.
     pub via: Option<&'a str>,
+    /// See [`SshJob::needs_guests`].
+    pub needs_guests: bool,
     /// Whether a long wait for them is shown on the terminal.
     pub shows_progress: bool,
 }
@@ -68,6 +70,7 @@ impl Login<'_> {
             socket: name.to_owned(),
             hosts: self.hosts.to_vec(),
             awaited: self.awaited,
+            needs_guests: self.needs_guests,
             via: self.via.map(str::to_owned),
             shows_progress: self.shows_progress,
             linger,
@@ -91,6 +94,7 @@ impl Login<'_> {
         let files = [config_file::usual(), "/proc/self/cgroup".into()];
         (
             self.hosts,
+            self.needs_guests,
             linger::surroundings(self.programs)?,
             files.map(|path| std::fs::read(path).ok()),
             sched_getaffinity(Pid::from_raw(0)).ok(),

@@ -178,7 +178,7 @@ impl Link<'_> {
                     unable: Some(why), ..
                 }),
                 _,
-            ) => bail!("{}", shown(&why)),
+            ) if self.hosts.needs_guests => bail!("{}", shown(&why)),
             (Heard::Message(Message::Hello { key, home, .. }), None) => {
                 let member = Member::new(&self.host.name, key, Some(self.entrance));
                 let mut members = lock(&daemon.members);
