@@ -238,8 +238,9 @@ fn the_examples_in_the_help_run() {
     let examples = examples.filter_map(|line| line.split("  ").next());
     let examples: Vec<_> = examples
         .map(|line| line.replace("--whole", "--whole --linger 0"))
+        .map(|line| line.replace("--tasks", "--tasks --linger 0"))
         .collect();
-    assert_eq!(examples.len(), 3, "{text}");
+    assert_eq!(examples.len(), 4, "{text}");
     for example in examples {
         session.run(&pages::Command {
             line: format!("mosexec {example}"),
