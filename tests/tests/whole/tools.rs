@@ -9,7 +9,7 @@ fn the_listed_ids_and_that_of_mosexec_are_known() {
     let said = output(
         r#"$W sleep 999 & await 'pid=$(mosps -o pid,command | awk "/ sleep 999/ { print \$1 }"); [ $pid ]'
         for id in $pid $!; do mosps --why $id | grep -c 'sleep 999.* as a whole'; mosctl dump $id | grep -c "^$pid .*state .*sleep 999"; done
-        kill $!"#,
+        disown; kill $!"#,
     );
     assert_eq!(said, "1\n1\n1\n1\n");
 }
