@@ -27,19 +27,16 @@ const TUNING: &str = "Tuning";
 const TESTING: &str = "Testing";
 
 /// The options that are about single processes, or that a container cannot obey.
-const NOT_FOR_WHOLE: [&str; 22] = [
+const NOT_FOR_CONTAINERS: [&str; 19] = [
     "best",
-    "spare_home",
     "home",
     "slurm",
     "lock",
-    "allowed",
     "processor",
     "no_write_behind",
     "survive",
     "checkpoint",
     "restart",
-    "timeline",
     "together",
     "apart",
     "pre_copy",
@@ -51,32 +48,10 @@ const NOT_FOR_WHOLE: [&str; 22] = [
     "move_at",
     "later_min",
 ];
-
+/// Further ones for a whole job, which has one host.
+const NOT_FOR_WHOLE: [&str; 3] = ["spare_home", "allowed", "timeline"];
 /// The same for tasks, whose job stays at home and chooses their hosts.
-const NOT_FOR_TASKS: [&str; 22] = [
-    "whole",
-    "best",
-    "on",
-    "home",
-    "slurm",
-    "lock",
-    "confine",
-    "processor",
-    "no_write_behind",
-    "survive",
-    "checkpoint",
-    "restart",
-    "together",
-    "apart",
-    "pre_copy",
-    "no_post_copy",
-    "no_read_ahead",
-    "path_cache",
-    "memory_per_node",
-    "shuffle",
-    "move_at",
-    "later_min",
-];
+const NOT_FOR_TASKS: [&str; 3] = ["whole", "on", "confine"];
 
 const EXAMPLES: &str = "\
 Examples:
@@ -109,10 +84,10 @@ pub(crate) struct Args {
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(JOBS_MAX)), help_heading = WHERE)]
     pub(crate) jobs: Option<Option<u32>>,
     /// Run the whole job on one host, with your files
-    #[arg(long, conflicts_with_all = NOT_FOR_WHOLE, help_heading = WHERE)]
+    #[arg(long, conflicts_with_all = NOT_FOR_CONTAINERS, conflicts_with_all = NOT_FOR_WHOLE, help_heading = WHERE)]
     pub(crate) whole: bool,
     /// Run its compilers and tests on all machines
-    #[arg(long, conflicts_with_all = NOT_FOR_TASKS, help_heading = WHERE)]
+    #[arg(long, conflicts_with_all = NOT_FOR_CONTAINERS, conflicts_with_all = NOT_FOR_TASKS, help_heading = WHERE)]
     pub(crate) tasks: bool,
     /// How long an ssh login of -j, or a container of --whole or --tasks, waits for the next job, such as 0, 90s or 2h
     /// [default: 10m]

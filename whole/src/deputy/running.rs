@@ -40,6 +40,8 @@ pub(super) struct Running<'a> {
 
 const UNPASSED: &str = "a message between the job and a process on this machine has lost its descriptors: only pipes, \
     terminals, connections, and files that are open in one direction can cross; run both programs on one side";
+/// How long the end of a job waits for the daemon of its login, which may be stopped.
+const WORDS_WITHIN: Duration = Duration::from_secs(2);
 /// What the deputy has used since its start.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Usage {
@@ -199,7 +201,11 @@ impl<'a> Running<'a> {
 
     /// Returns what the command of `--via` has said, such as that the time limit is reached.
     fn words_of_queue(&self) -> Vec<String> {
-        let ask = |name| daemon::Client::of_job(Some(name))?.ask(&daemon::Request::LastWords);
+        let ask = |name| {
+            daemon::Client::of_job(Some(name))?
+                .within(WORDS_WITHIN)?
+                .ask(&daemon::Request::LastWords)
+        };
         match self.deputy.setup.route.way.daemon().map(ask) {
             Some(Ok(daemon::Reply::LastWords(lines))) => lines,
             _ => Vec::new(),
