@@ -9,6 +9,7 @@
 //! | `top.rs` | `mostop`: nodes and processes on a terminal |
 #![forbid(unsafe_code)]
 
+mod detached;
 pub mod guests;
 pub mod mosctl;
 pub mod mosmigrate;

@@ -7,11 +7,11 @@ use anyhow::Context;
 use clap::{Parser, ValueEnum};
 use node::api::daemon::Guest;
 
-use crate::guests;
 use crate::processes::{Column, Names, Row, explain, listings, rows};
 use crate::table::aligned;
+use crate::{detached, guests};
 
-/// Lists your mosexec processes (root: everybody's) and the guests of this node.
+/// Lists your mosexec processes (root: everybody's), your detached jobs, and the guests of this node.
 #[derive(Debug, Parser)]
 #[command(name = "mosps", version, long_about = None)]
 #[command(after_help = "\
@@ -32,6 +32,9 @@ struct Args {
     /// Show only guests: other nodes' processes that run here
     #[arg(long, conflicts_with_all = ["columns", "why"])]
     guests: bool,
+    /// Show only detached jobs
+    #[arg(long, conflicts_with_all = ["columns", "why", "guests"])]
+    detached: bool,
     /// Explain where this process runs, and why
     #[arg(long, value_name = "PID", value_parser = clap::value_parser!(i32).range(1..))]
     why: Option<i32>,
@@ -65,6 +68,12 @@ fn show(args: &Args) -> anyhow::Result<ExitCode> {
             false => aligned(&guests::COLUMNS, guests.iter().map(guests::texts)),
         };
         return print(&text).map(|()| ExitCode::SUCCESS);
+    } else if args.detached {
+        let text = match args.json {
+            true => serde_json::to_string_pretty(&detached::find())? + "\n",
+            false => detached::table(&detached::find()),
+        };
+        return print(&text).map(|()| ExitCode::SUCCESS);
     }
     let (listings, failures) = listings()?;
     let mut names = Names::default();
@@ -87,6 +96,9 @@ fn show(args: &Args) -> anyhow::Result<ExitCode> {
     print(&text)?;
     if !args.json && args.columns.is_none() {
         print(&guests_table(&guests::find()))?;
+        if let jobs @ [_, ..] = &detached::find()[..] {
+            print(&format!("\ndetached jobs:\n{}", detached::table(jobs)))?;
+        }
     }
     for failure in &failures {
         eprintln!("mosps: {failure}");

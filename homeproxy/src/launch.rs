@@ -201,6 +201,7 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
         hosting: None,
         whole: None,
         borrowed: Default::default(),
+        detached: None,
         // A daemon sets its own.
         storage: Storage {
             directory: job.cache.clone(),

@@ -52,6 +52,20 @@ const NOT_FOR_CONTAINERS: [&str; 19] = [
 const NOT_FOR_WHOLE: [&str; 3] = ["spare_home", "allowed", "timeline"];
 /// The same for tasks, whose job stays at home and chooses their hosts.
 const NOT_FOR_TASKS: [&str; 3] = ["whole", "on", "confine"];
+/// The same for a detached job, which has a container of its own and no mosexec at its end.
+const NOT_FOR_DETACHED: [&str; 7] = [
+    "confine", "or_home", "fetch", "discard", "linger", "report", "stats",
+];
+/// What has been settled at its start.
+const OF_START: [&str; 7] = [
+    "command",
+    "detach",
+    "jobs",
+    "there",
+    "gpu",
+    "host_network",
+    "via",
+];
 
 const EXAMPLES: &str = "\
 Examples:
@@ -108,6 +122,18 @@ pub(crate) struct Args {
     #[arg(long, value_name = "COMMAND", requires_all = ["whole", "ssh"], value_parser = clap::builder::NonEmptyStringValueParser::new())]
     #[arg(help_heading = WHERE, hide_short_help = true)]
     pub(crate) via: Option<String>,
+    /// With --whole: return at once, and let the job run on under this name, whatever becomes of this machine
+    #[arg(long, value_name = "NAME", requires = "whole", value_parser = whole::check_name)]
+    #[arg(conflicts_with_all = NOT_FOR_DETACHED, help_heading = WHERE, hide_short_help = true)]
+    pub(crate) detach: Option<String>,
+    /// With --whole: show the output of that job, bring its files, and end with its status; Ctrl-C leaves it running
+    #[arg(long, value_name = "NAME", requires = "whole", value_parser = whole::check_name)]
+    #[arg(conflicts_with_all = NOT_FOR_DETACHED, conflicts_with_all = OF_START, help_heading = WHERE, hide_short_help = true)]
+    pub(crate) attach: Option<String>,
+    /// The same, after ending the job
+    #[arg(long, value_name = "NAME", requires = "whole", value_parser = whole::check_name, conflicts_with = "attach")]
+    #[arg(conflicts_with_all = NOT_FOR_DETACHED, conflicts_with_all = OF_START, help_heading = WHERE, hide_short_help = true)]
+    pub(crate) cancel: Option<String>,
     /// With --whole: run here if no host takes the job
     #[arg(long, requires = "whole", conflicts_with_all = ["confine", "fetch", "discard"])]
     #[arg(help_heading = WHERE, hide_short_help = true)]
@@ -258,7 +284,7 @@ pub(crate) struct Args {
     pub(crate) later_min: Option<u64>,
     /// The command and its arguments
     #[arg(
-        required_unless_present_any = ["restart", "fetch", "discard"],
+        required_unless_present_any = ["restart", "fetch", "discard", "attach", "cancel"],
         trailing_var_arg = true,
         value_name = "COMMAND",
         value_hint = clap::ValueHint::CommandWithArguments,

@@ -55,7 +55,7 @@ pub fn main(version: &'static str) -> ! {
     if args.tasks {
         args.jobs.get_or_insert(None);
     }
-    if args.whole && (args.command.is_empty() || !whole::is_within()) {
+    if args.whole && (args.command.is_empty() || args.detach.is_some() || !whole::is_within()) {
         match whole_job::run(&args).inspect_err(|error| eprintln!("mosexec: {error:#}")) {
             Ok(whole::Ran::There(code)) => exit(code),
             Ok(whole::Ran::Not) => execute(args.command),

@@ -22,11 +22,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Ran> {
         "--via needs one host, on which its command runs: name only that with --ssh"
     );
     let project = match (args.work(), std::env::current_dir()) {
-        (Work::Command, Ok(directory)) => project::read(&directory)?,
+        (Work::Command, Ok(directory)) if !args.command.is_empty() => project::read(&directory)?,
         _ => Project::default(),
     };
     let directories = there::arrange([there::parse(&args.there)?, project.there].concat())?;
-    whole::run(&whole::Options {
+    let options = whole::Options {
+        detached: None,
         via: args.via.clone(),
         borrowed: Borrowed {
             directories,
@@ -34,7 +35,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Ran> {
             network: args.host_network,
         },
         // At home nothing would confine the job.
-        or_home: args.or_home || project.or_home && !args.confine,
+        or_home: args.or_home || project.or_home && !args.confine && args.detach.is_none(),
         work: args.work(),
         timeout_s: args.host_timeout,
         confined: args.confine.then(|| confined(args)).transpose()?,
@@ -49,7 +50,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Ran> {
         shows_progress: args.shows_progress(),
         report: args.report,
         stats: args.stats.clone(),
-    })
+    };
+    match (&args.detach, args.attach.as_ref().or(args.cancel.as_ref())) {
+        (Some(name), _) => whole::detach(&options, name).map(Ran::There),
+        (_, Some(name)) => whole::attach(&options, name, args.cancel.is_some()).map(Ran::There),
+        (None, None) => whole::run(&options),
+    }
 }
 
 fn confined(args: &Args) -> anyhow::Result<whole::Confined> {
@@ -60,13 +66,20 @@ fn confined(args: &Args) -> anyhow::Result<whole::Confined> {
     Ok(whole::Confined { grants, net })
 }
 
-/// Runs the deputy of a container, if this program has been started as that.
+/// Runs the deputy of a container or the reconnector of a detached job, if this program has been started as that.
 pub(crate) fn serve_if_deputy() -> Option<i32> {
-    std::env::args_os()
-        .next()
-        .filter(|name| name == whole::DEPUTY)?;
+    let mut words = std::env::args_os();
+    let served = match words.next()?.to_str()? {
+        whole::DEPUTY => whole::serve(),
+        whole::RECONNECTOR => {
+            let name = words.next()?;
+            proxy::programs()
+                .and_then(|programs| whole::reconnect(&name.to_string_lossy(), programs))
+        }
+        _ => return None,
+    };
     Some(
-        whole::serve()
+        served
             .inspect_err(|error| eprintln!("{error:#}"))
             .map_or(1, |()| 0),
     )

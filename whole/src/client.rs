@@ -1,5 +1,6 @@
 //! mosexec under `--whole`. It stands for the command at home: it has its pid and its terminal, and ends as the command has.
 
+pub(crate) mod detached;
 mod hosts;
 mod inherit;
 mod jobserver;
@@ -19,6 +20,7 @@ use anyhow::{Context, bail};
 use protocol::messages::supervisor_setup::Borrowed;
 use sys::limits;
 
+use crate::shared::detached::DetachedJob;
 use crate::shared::job::{Spec, Work};
 use crate::shared::requests::Reply;
 use crate::shared::setup::Confined;
@@ -31,7 +33,7 @@ use running::Job;
 /// Attempts to find a container that neither ends nor gets other jobs at that moment.
 const ATTEMPTS: u32 = 32;
 /// What the user asks for.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Options {
     /// What the job does.
     pub work: Work,
@@ -43,6 +45,8 @@ pub struct Options {
     pub wanted: Wanted,
     /// The command behind which the host's side starts, such as `srun`.
     pub via: Option<String>,
+    /// The detached job whose container it is for.
+    pub detached: Option<DetachedJob>,
     /// What the job has of its host.
     pub borrowed: Borrowed,
     /// Whether it runs at home if no host takes it.
@@ -67,6 +71,32 @@ pub struct Options {
     pub report: bool,
     /// The file for statistics; `-` is standard error.
     pub stats: Option<PathBuf>,
+}
+
+impl Options {
+    /// Returns options that ask for nothing but this `work`.
+    fn of(work: Work, command: Vec<OsString>) -> Options {
+        Options {
+            work,
+            command,
+            environment: Vec::new(),
+            wanted: Wanted::Usual,
+            via: None,
+            detached: None,
+            borrowed: Default::default(),
+            or_home: false,
+            programs: PathBuf::new(),
+            linger: Duration::ZERO,
+            timeout_s: None,
+            confined: None,
+            jobs: None,
+            verbose: 0,
+            is_quiet: false,
+            shows_progress: false,
+            report: false,
+            stats: None,
+        }
+    }
 }
 
 /// Whether this process belongs to a whole job.

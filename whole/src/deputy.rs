@@ -17,6 +17,7 @@ mod running;
 mod sent;
 mod servers;
 mod state;
+mod takeover;
 mod tools;
 mod watcher;
 
@@ -24,7 +25,9 @@ use std::fs::File;
 use std::io::Write;
 use std::os::fd::AsFd;
 use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
+use std::process::Command;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
@@ -38,9 +41,10 @@ use sys::limits;
 use sys::thread::lock;
 
 use crate::deputy::mirror::Mirror;
+use crate::shared::detached::Record;
 use crate::shared::journal::Journal;
 use crate::shared::outbox::Outbox;
-use crate::shared::setup::{Intent, Setup, Way};
+use crate::shared::setup::{Intent, RECONNECTOR, Setup, Way};
 use crate::shared::timed::Timed;
 use crate::shared::wire::{self, ToHost};
 use crate::shared::{local, threads};
@@ -85,11 +89,17 @@ pub fn serve() -> anyhow::Result<()> {
             host,
             mut confined,
             borrowed,
+            detached,
             first_job,
         },
         _,
     ) = local::receive(&starter).context("mosexec starts this program")?;
     shed_inheritance();
+    let record = (detached
+        .as_ref()
+        .map(|job| Record::open(&job.name).map(Arc::new)))
+    .transpose()?;
+    record.iter().for_each(|record| record.lock());
     let journal = Journal::new().context("make the journal")?;
     let make_temporary = |_: &_| confine::broker::make_directory(&std::env::temp_dir());
     let temporary = confined.as_ref().map(make_temporary).transpose()?;
@@ -105,10 +115,14 @@ pub fn serve() -> anyhow::Result<()> {
     let (mut mirror, root) =
         Mirror::new("/".as_ref(), &host, journal, grants).context("read the root directory")?;
     mirror.add_project(first_job.directory.as_ref(), first_job.umask);
-    let history = confined
-        .is_none()
+    if record.is_some() {
+        mirror.make_durable();
+    }
+    // A mirror has to be new to adopt a replica.
+    let history = (confined.is_none() && record.is_none())
         .then(|| History::of(&first_job))
         .flatten();
+    let runtime = detached.as_ref().map(|job| job.runtime.clone());
     let reach_host = move || {
         let (route, _) = local::receive(&starter).context("mosexec has not logged in")?;
         let setup = Setup {
@@ -116,7 +130,7 @@ pub fn serve() -> anyhow::Result<()> {
             confined,
             route,
         };
-        launch::launch(&setup, &programs, borrowed).map(|launched| (setup, launched))
+        launch::launch(&setup, &programs, (borrowed, runtime)).map(|launched| (setup, launched))
     };
     let (setup, launched) = match history {
         Some(history) => history.list_during(&mut mirror, reach_host)?,
@@ -126,7 +140,7 @@ pub fn serve() -> anyhow::Result<()> {
     if let Some(confined) = &setup.confined {
         confine::domain::enter_as_deputy(&confined.grants, confined.net)?;
     }
-    let (sender, receiver) = launched.control;
+    let (sender, mut receiver) = launched.control;
     let traffic = Arc::<Traffic>::default();
     sender.count_in(Arc::clone(&traffic));
     let deputy = Arc::new(Deputy {
@@ -143,11 +157,15 @@ pub fn serve() -> anyhow::Result<()> {
         traffic,
         state: Mutex::new(State {
             linger: FIRST_LINGER,
+            record: record.clone(),
             ..State::default()
         }),
         changed: Condvar::new(),
     });
     deputy.host.send(&ToHost::Welcome(Box::new(welcome)));
+    if let Some((record, lane)) = record.as_ref().zip(launched.runtime.lanes.first()) {
+        takeover::take_over(&deputy, record, (&mut receiver, lane.clone()))?;
+    }
     deputy.with_mirror(|mirror| mirror.list_along("/".as_ref()));
     deputy.start("from-host", |deputy| deputy.lose(deputy.listen(receiver)))?;
     let mut runtime = launched.runtime;
@@ -186,7 +204,14 @@ pub fn serve() -> anyhow::Result<()> {
     }
     let is_lost = !lock(&deputy.state).has_ended;
     runtime.reap(is_lost);
-    Ok(())
+    match detached.filter(|_| is_lost && record.is_some_and(|record| record.job().is_ok())) {
+        Some(job) => Err(Command::new("/proc/self/exe")
+            .arg0(RECONNECTOR)
+            .arg(job.name)
+            .exec()
+            .into()),
+        None => Ok(()),
+    }
 }
 
 /// The first job's mosexec has started this process, but its mask, limits and directory are that job's alone.

@@ -1,6 +1,7 @@
 //! Seeded histories of a replica and a real directory. The job's calls are made on a plain directory, too, and have to give the same
 //! results. Messages are delayed at random.
 
+mod absences;
 mod calls;
 mod hostile;
 mod pair;

@@ -2,8 +2,10 @@
 
 mod calls;
 mod container;
+mod detached;
 mod fifos;
 mod files;
+mod from_home;
 mod fuse;
 mod jobs;
 mod keeper;
@@ -13,14 +15,13 @@ mod processes;
 mod questions;
 mod siblings;
 
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 
 use anyhow::{Context, bail, ensure};
 use nix::sys::signal::{SigSet, Signal};
 use node::supervisor_process::HOME_IS_GONE;
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use protocol::{Kind, Lane, LaneError, Receiver, Sender};
-use replica::Update;
 use sys::limits;
 use sys::process::Ids;
 use sys::thread::lock;
@@ -33,15 +34,18 @@ use calls::locks::Locks;
 use calls::output_locks::OutputLocks;
 use calls::{acl, lock_calls, output_locks, owners, pids, points};
 use container::Container;
+use detached::door::{Door, Hello};
+use detached::job::DetachedJob;
+use detached::relay::Relay;
 use fifos::Fifos;
+use files::absence::Handing;
 use files::opens::Opens;
-use files::prefetch::Hint;
 use files::saver::Saver;
 use files::shared_memory::Pass;
-use files::{Files, chunks, log_sender, prefetch, watchers};
+use files::{Files, log_sender, prefetch, watchers};
 use fuse::kernel;
 use fuse::points::Points;
-use jobs::{Jobs, Order};
+use jobs::Jobs;
 use keeper::Keeper;
 use loan::Loan;
 use network::Network;
@@ -60,7 +64,9 @@ struct Services {
     keeper: Arc<Keeper>,
     saver: Arc<Saver>,
     opens: Opens,
-    siblings: Siblings,
+    /// A detached job's container has none: it does not end for lack of home.
+    siblings: Option<Siblings>,
+    detached: Option<Arc<DetachedJob>>,
 }
 
 impl Services {
@@ -74,6 +80,18 @@ impl Services {
         self.opens.report();
         self.files.reconcile_shared_memory(Pass::Contents);
         self.files.barrier()
+    }
+
+    /// Tells home that the container takes jobs. It lives for as long as the process `pid` does.
+    fn report_ready(&self, pid: u32) {
+        self.saver.tell(None);
+        self.files.home.send(&ToHome::Ready {
+            now: clock::now(),
+            cores: cores(),
+            pid,
+            processor: sys::processor::features(),
+        });
+        detached::report_end(self);
     }
 }
 
@@ -95,6 +113,35 @@ pub fn run(
     );
     let signals = closing | Signal::try_from(HOME_IS_GONE)?;
     signals.thread_block().context("block signals")?;
+    let open = |purpose| open_lane(setup, &connect, purpose).context("connect to home");
+    let Some(job) = &setup.detached else {
+        return serve(setup, (closing, signals), open, None);
+    };
+    let kept = Arc::new(DetachedJob::open(setup, job)?);
+    if let Some(address) = &job.address {
+        if let Some(relay) = Relay::reach(job, address, &kept)? {
+            sys::privileges::drop_all().context("drop the capabilities")?;
+            return relay.run(signals, open);
+        }
+        kept.read_end();
+    } else if setup.hosting.is_none() {
+        // It outlasts the terminal and the pipes of the mosexec that has started it.
+        nix::unistd::setsid().context("leave the terminal")?;
+        sys::process::close_from(3);
+        std::env::set_current_dir("/")?;
+    }
+    let served = serve(setup, (closing, signals), open, Some(Arc::clone(&kept)));
+    kept.remove_if_unused();
+    served
+}
+
+/// Serves a container, whose lanes `open` opens. Only that of a `detached` job that has yet to run gets them from relays.
+fn serve(
+    setup: &RuntimeSetup,
+    (closing, signals): (SigSet, SigSet),
+    open: impl Fn(u64) -> anyhow::Result<(Sender, Receiver)>,
+    detached: Option<Arc<DetachedJob>>,
+) -> anyhow::Result<()> {
     let ids = Ids {
         uid: setup.uid,
         gid: setup.gid,
@@ -105,8 +152,14 @@ pub fn run(
     limits::raise(0, limits::RLIMIT_NOFILE, limits::UNLIMITED)
         .context("raise the limit of open files")?;
     sys::thread::prefer_latency();
-    let open = |purpose| open_lane(setup, &connect, purpose).context("connect to home");
-    let (sender, mut receiver) = open(wire::CONTROL_LANE)?;
+    let own = setup.detached.as_ref().filter(|job| job.address.is_none());
+    let door = own.map(Door::open).transpose()?;
+    let (hello, (mut sender, mut receiver), visit) = match &door {
+        Some(door) => {
+            (door.first(signals)).map(|it| (it.hello, it.control, Some((it.lanes, it.log))))?
+        }
+        None => (Hello::own(), open(wire::CONTROL_LANE)?, None),
+    };
     receiver.watch().context("watch home")?;
     let mut first = wire::receive(&mut receiver)
         .context("hear from home")?
@@ -114,6 +167,9 @@ pub fn run(
     let Some(ToHost::Welcome(welcome)) = first.next() else {
         bail!("home has begun with an unexpected message");
     };
+    if detached.is_some() {
+        Handing::on(&mut sender).send(hello.end(0))?;
+    }
     let home = Outbox::start(sender)?;
     let files = Arc::new(Files::new(
         &welcome,
@@ -125,25 +181,44 @@ pub fn run(
     prefetch::start(&files)?;
     let saver = Arc::new(Saver::new(&files, Shelf::new(setup, welcome.identity)));
     let keeper = Arc::new(Keeper::new(&files, container.pidfd()?));
-    let (outbox, own) = (Arc::clone(&home), Arc::clone(&keeper));
+    let (own, of_keeper, outlives_home) = (Arc::clone(&files), Arc::clone(&keeper), door.is_some());
     threads::spawn("closing", move || {
-        while signals.wait().is_ok_and(|signal| closing.contains(signal)) {
-            outbox.send(&ToHome::Closing);
+        while let Ok(signal) = signals.wait() {
+            match closing.contains(signal) {
+                _ if outlives_home => detached::hear(&own, &of_keeper, signal),
+                true => own.home.send(&ToHome::Closing),
+                false => break,
+            }
         }
-        own.lose_home();
+        of_keeper.lose_home();
     })?;
-    let (orders, inbox) = mpsc::channel();
+    let ((orders, inbox), complete) = (mpsc::channel(), Arc::new(OnceLock::new()));
     let listen = {
         let (files, keeper, saver) = (Arc::clone(&files), Arc::clone(&keeper), Arc::clone(&saver));
-        let orders = orders.clone();
+        let (orders, complete, boot) =
+            (orders.clone(), Arc::clone(&complete), welcome.boot.clone());
+        let door = door.zip(visit.as_ref().map(|(lanes, _)| lanes.clone()));
         move || {
-            listen(first.collect(), receiver, (&files, &saver), &orders);
+            let last_job = from_home::listen(first.collect(), receiver, (&files, &saver), &orders);
+            if let Some(((door, lanes), services)) = door.zip(complete.get().cloned()) {
+                detached::Stay {
+                    door,
+                    services,
+                    orders,
+                    boot,
+                    last_job,
+                }
+                .run(&lanes);
+            }
             keeper.lose_home();
         }
     };
     threads::spawn("from-home", listen)?;
     container.describe_home(&welcome)?;
-    let log = open(wire::LOG_LANE)?.0;
+    let (lanes, log) = match visit {
+        Some((lanes, log)) => (Some(lanes), log),
+        None => (None, open(wire::LOG_LANE)?.0),
+    };
     let entered = container.await_root()?;
     let questions = Arc::new(Questions::new(&home));
     let processes = Arc::new(Processes::new(entered.proc.into(), &files));
@@ -154,7 +229,11 @@ pub fn run(
         .get_or_init(|| Arc::clone(&processes));
     let services = Arc::new(Services {
         opens: Opens::new(&files, &processes),
-        siblings: Siblings::join(&files, &keeper, &saver)?,
+        siblings: (detached
+            .is_none()
+            .then(|| Siblings::join(&files, &keeper, &saver)))
+        .transpose()?,
+        detached,
         processes,
         keeper,
         saver: Arc::clone(&saver),
@@ -185,14 +264,13 @@ pub fn run(
             .or_else(|| points::serve(call, &loan))
             .unwrap_or_else(|| own.network.serve(call)),
     })?;
-    log_sender::start(&services, log)?;
-    saver.tell(None);
-    home.send(&ToHome::Ready {
-        now: clock::now(),
-        cores: cores(),
-        pid: std::process::id(),
-        processor: sys::processor::features(),
-    });
+    let keeper = Arc::clone(&services.keeper);
+    match lanes {
+        Some(lanes) => detached::attend(&services, &lanes, log)?,
+        None => log_sender::start(&services, log, move || keeper.lose_home())?,
+    }
+    complete.get_or_init(|| Arc::clone(&services));
+    services.report_ready(hello.pid);
     let jobs = Jobs::new(container, services, orders)?;
     // This thread must never wait for the kernel's FUSE: its end tells the init that this process is killed.
     let (running, ended) = mpsc::channel::<()>();
@@ -231,58 +309,4 @@ fn open_lane(
     sender.begin();
     sender.send(Kind::Whole, purpose)?;
     Ok((sender, receiver))
-}
-
-/// Takes in home's messages until it is lost. It never waits for the kernel, which may be waiting for one of them.
-fn listen(
-    mut messages: Vec<ToHost>,
-    mut receiver: Receiver,
-    (files, saver): (&Arc<Files>, &Saver),
-    orders: &mpsc::Sender<Order>,
-) {
-    // Sending fails only while this process ends.
-    let order = |order| _ = orders.send(order);
-    loop {
-        for message in messages {
-            match message {
-                ToHost::Update(Update::Withdrawn) => {
-                    saver.take_failed();
-                    order(Order::Save);
-                    files.update(Update::Withdrawn);
-                }
-                ToHost::Update(Update::Mounts(mounts)) => order(Order::Mount(mounts)),
-                ToHost::Update(Update::Events(mut events)) => {
-                    files.watchers.select(&mut events);
-                    if !events.is_empty() {
-                        order(Order::Echo(events));
-                    }
-                }
-                ToHost::Update(update) => files.update(update),
-                ToHost::Answered(request) => files.resume(|other| *other == request, Ok(())),
-                ToHost::Checked(round, top) => files::checks::end(files, round, top),
-                ToHost::Acknowledged(seq) => files.acknowledge(seq),
-                ToHost::Chunk { node, index, chunk } => chunks::arrive(files, (node, index), chunk),
-                ToHost::Start { job, spec, now } => order(Order::Start(job, spec, now)),
-                ToHost::Stream(stream, flow) => order(Order::Stream(stream, flow)),
-                ToHost::Likely(node, ranges) => files.chunks.hint(Hint::Likely(node, ranges)),
-                ToHost::Answer(ticket, answer) => order(Order::Answer(ticket, answer)),
-                ToHost::Network(news) => order(Order::Network(news)),
-                ToHost::List => order(Order::List),
-                ToHost::Signal { pid, began, signal } => {
-                    order(Order::Signal { pid, began, signal })
-                }
-                ToHost::Ping => files.home.send(&ToHome::Pong),
-                ToHost::End => order(Order::End),
-                ToHost::Welcome(_) | ToHost::Pong => {}
-            }
-        }
-        files.note_heard();
-        if !files.stale.is_empty() {
-            order(Order::Invalidate);
-        }
-        match wire::receive(&mut receiver) {
-            Ok(more) => messages = more,
-            Err(error) => break tracing::debug!("home is lost: {error}"),
-        }
-    }
 }

@@ -31,10 +31,12 @@ pub mod host;
 mod shared;
 
 pub use protocol::messages::supervisor_setup::Borrowed;
+pub use shared::detached::{DetachedJob, check_name, detached_jobs};
 pub use shared::job::Work;
 pub use shared::requests::{Container, Description, containers};
-pub use shared::setup::{Confined, DEPUTY};
+pub use shared::setup::{Confined, DEPUTY, RECONNECTOR};
 
+pub use client::detached::{attach, detach, reconnect};
 pub use client::tasks::{keep, stand_for};
 pub use client::{Options, Ran, Wanted, is_within, run};
 pub use deputy::serve;

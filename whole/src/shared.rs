@@ -14,6 +14,8 @@
 //! | | `pty` | a pseudoterminal that stands for a distant one |
 //! | | `job` | a job, and how it has ended |
 //! | | `workers` | the variables of `-j` |
+//! | | `output` | the output of a detached job |
+//! | | `detached` | home's records of detached jobs |
 //! | | `setup` | what a deputy is started with |
 //! | after a failure | `untold` | messages that wait for a mosexec |
 //! | | `journal` | the files that are incomplete |
@@ -25,9 +27,11 @@
 //! | | `sockets` | the messages about sockets |
 //! | protocols | `wire` | between the deputy and the host |
 //! | | `requests` | between mosexec and the deputy |
+//! | | `runtimes` | the start of a host's runtime |
 
 pub(crate) mod clock;
 pub(crate) mod console;
+pub(crate) mod detached;
 pub(crate) mod encoding;
 pub(crate) mod entries;
 pub(crate) mod flow;
@@ -36,9 +40,11 @@ pub(crate) mod job;
 pub(crate) mod journal;
 pub(crate) mod local;
 pub(crate) mod outbox;
+pub(crate) mod output;
 pub(crate) mod pty;
 pub(crate) mod record;
 pub(crate) mod requests;
+pub(crate) mod runtimes;
 pub(crate) mod saved;
 pub(crate) mod setup;
 pub(crate) mod sockets;

@@ -95,6 +95,13 @@ impl Directory {
         }
     }
 
+    /// Returns all names of which it is known whether they exist, also hidden ones.
+    pub(crate) fn known(&self) -> impl Iterator<Item = (&Name, Option<NodeId>)> {
+        let missing = self.positions.iter().filter(|(_, at)| at.is_none());
+        let entries = self.entries.values().map(|(name, id)| (name, Some(*id)));
+        entries.chain(missing.map(|(name, _)| (name, None)))
+    }
+
     /// Returns the entries behind `position`, each with its own.
     pub(crate) fn after(&self, position: u64) -> impl Iterator<Item = (u64, &Name, NodeId)> {
         let entries = self.entries.range(position.saturating_add(1)..);

@@ -18,6 +18,7 @@
 //! | `replica/sending.rs`, `replica/updates.rs` | the log's way home, and home's answers |
 //! | `salvage.rs`, `replica/unmade.rs` | changes that home has not made, for a later job |
 //! | `replica/losses.rs` | the files that a failure concerns |
+//! | `inventory.rs`, `replica/absence.rs` | a replica without home, and what a new deputy gets |
 #![forbid(unsafe_code)]
 
 pub mod acl;
@@ -25,6 +26,7 @@ mod attr;
 mod content;
 mod directory;
 pub mod event;
+pub mod inventory;
 mod lock;
 mod log;
 mod messages;
@@ -40,5 +42,5 @@ pub use lock::{Family, Level, Lock};
 pub use log::{Batch, Step};
 pub use messages::{Attempt, Change, Found, Request, Seen, Seq, Update, Verdict};
 pub use name::{Name, NodeId, Place};
-pub use replica::{Effect, NewMode, Refusal, Replica, SetAttr, Stat, Unmade, Write};
+pub use replica::{Effect, Handover, NewMode, Refusal, Replica, SetAttr, Stat, Unmade, Write};
 pub use volume::{Mount, Rules, Space, Volume};

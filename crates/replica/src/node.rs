@@ -109,6 +109,12 @@ impl Node {
         self.changed > applied || self.edits.as_ref().is_some_and(|edits| edits.writes > 0)
     }
 
+    /// Returns its inode number at home, if home has confirmed one.
+    pub(crate) fn ino_at_home(&self) -> Option<u64> {
+        let of_home = (!self.has_own_ino).then_some(self.attr.ino);
+        (self.edits.as_ref().and_then(|edits| edits.ino_at_home)).or(of_home)
+    }
+
     /// Whether a read may need home.
     pub(crate) fn needs_home(&self) -> bool {
         let edited = self.edits.as_ref().map(|edits| edits.content.needs_home());

@@ -1,5 +1,6 @@
 //! The tree of files that a host knows, and the queries that it answers.
 
+mod absence;
 mod attempts;
 mod attributes;
 mod checks;
@@ -27,6 +28,7 @@ use crate::log::{Entry, Log};
 use crate::messages::{Change, Found, Request, Seen, Seq};
 use crate::name::{Name, NodeId, Place};
 use crate::node::Node;
+pub use absence::Handover;
 pub use attributes::SetAttr;
 pub use names::NewMode;
 pub use unmade::Unmade;
@@ -122,6 +124,7 @@ pub struct Replica {
     /// The log's head when the first of the present jobs started, and when they were told of their end.
     jobs_began: Seq,
     hung_up: Option<Seq>,
+    is_alone: bool,
     newly_used: Vec<NodeId>,
     effects: Vec<Effect>,
     next_node: u64,
@@ -151,6 +154,7 @@ impl Replica {
             changed_at_home: HashMap::default(),
             jobs_began: 0,
             hung_up: None,
+            is_alone: false,
             newly_used: Vec::new(),
             effects: Vec::new(),
             next_node: NodeId::FIRST_OF_HOST.0,

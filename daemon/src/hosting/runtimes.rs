@@ -24,6 +24,8 @@ pub(crate) struct Running {
     pub(crate) home: String,
     /// Whether it serves a container of whole jobs.
     pub(crate) is_container: bool,
+    /// Whether it runs a detached job, which outlives its login.
+    pub(crate) is_detached: bool,
 }
 
 /// Returns what a runtime has to know of this daemon and of `home`, whose user may have set a timeout for hosts.
@@ -145,6 +147,7 @@ fn launch(
         pid: child.id(),
         home: home.to_owned(),
         is_container: setup.whole.is_some(),
+        is_detached: (setup.detached.as_ref()).is_some_and(|job| job.address.is_none()),
     });
     Ok((child, log))
 }

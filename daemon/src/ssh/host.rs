@@ -8,7 +8,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{self, UnixListener, UnixStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -131,7 +131,8 @@ pub(super) fn run(home: PublicKey, number: &str, loss: Loss) -> anyhow::Result<(
         home: seen,
         unable: daemon.unable.clone(),
     });
-    report_load(&daemon, Arc::clone(&tunnel))?;
+    let has_ended = Arc::new(AtomicBool::new(false));
+    report_load(&daemon, Arc::clone(&tunnel), Arc::clone(&has_ended))?;
     daemon.spawn("peers", move |daemon| peers::listen(daemon, &exit))?;
     let end = Arc::new(Notify::new());
     let ends = Arc::clone(&end);
@@ -155,6 +156,8 @@ pub(super) fn run(home: PublicKey, number: &str, loss: Loss) -> anyhow::Result<(
             let _ = arrive.blocking_send(connection);
         }
     })?;
+    // Its end would be that of the allocation, and home would take the silence for an outage.
+    let stays = || loss == Loss::Final && lock(&daemon.runtimes).iter().any(|it| it.is_detached);
     let is_over = block_on(async {
         tunnel.open(entrance, 1)?;
         let stays_away = async {
@@ -163,7 +166,7 @@ pub(super) fn run(home: PublicKey, number: &str, loss: Loss) -> anyhow::Result<(
             }
         };
         tokio::select! {
-            is_over = keep(&tunnel, streams, arrived, loss) => is_over,
+            is_over = keep(&tunnel, (streams, arrived), loss, stays) => is_over,
             () = stays_away => Ok(false),
             () = end.notified() => Ok(false),
         }
@@ -171,6 +174,10 @@ pub(super) fn run(home: PublicKey, number: &str, loss: Loss) -> anyhow::Result<(
     // Otherwise a runtime ends with its lanes. Direct ones may outlast the tunnel.
     if matches!(is_over, Ok(true)) || loss == Loss::Final {
         end_runtimes(&daemon);
+    }
+    has_ended.store(true, SeqCst);
+    while stays() {
+        std::thread::sleep(Duration::from_millis(200));
     }
     let since = Instant::now();
     while loss == Loss::Final
@@ -197,8 +204,12 @@ fn mind_cpu_limit() {
     }
 }
 
-/// Sends this node's load now, and once a second.
-fn report_load(daemon: &Arc<Daemon>, tunnel: Arc<Tunnel>) -> anyhow::Result<()> {
+/// Sends this node's load now, and once a second until the tunnel `has_ended`.
+fn report_load(
+    daemon: &Arc<Daemon>,
+    tunnel: Arc<Tunnel>,
+    has_ended: Arc<AtomicBool>,
+) -> anyhow::Result<()> {
     let mut own = OwnLoad::new(daemon);
     let report = move |load| {
         let datagrams = cluster::wire::loads(&[Aged {
@@ -212,7 +223,10 @@ fn report_load(daemon: &Arc<Daemon>, tunnel: Arc<Tunnel>) -> anyhow::Result<()> 
     };
     report(own.measure());
     daemon.spawn("load", move |_| {
-        for count in (1..=MEASURED_EACH).cycle() {
+        for count in (1..=MEASURED_EACH)
+            .cycle()
+            .take_while(|_| !has_ended.load(SeqCst))
+        {
             std::thread::sleep(MEASURE_EVERY);
             let load = own.measure();
             if count == MEASURED_EACH {
@@ -229,11 +243,12 @@ type Streams = [OwnedFd; 2];
 type Handed = (Streams, UnixStream);
 
 /// Carries the tunnel over one connection after another. Returns whether home has said that the job is over.
+/// A daemon that `stays` for a detached job leaves it to home to close the connection then.
 async fn keep(
     tunnel: &Arc<Tunnel>,
-    mut streams: Streams,
-    mut arrived: mpsc::Receiver<Handed>,
+    (mut streams, mut arrived): (Streams, mpsc::Receiver<Handed>),
     loss: Loss,
+    stays: impl Fn() -> bool,
 ) -> anyhow::Result<bool> {
     let (bye, mut has_begun, mut _waiting) = (Notify::new(), false, None);
     loop {
@@ -241,7 +256,7 @@ async fn keep(
         let mut pipes = Pipes::new(input, output)?;
         let carry = async {
             let hear = |heard| match heard {
-                Heard::Message(Message::Bye) => bye.notify_one(),
+                Heard::Message(Message::Bye) if !stays() => bye.notify_one(),
                 _ => has_begun = true,
             };
             tunnel.carry(&mut pipes, hear).await?;

@@ -4,14 +4,15 @@
 # shellcheck shell=sh disable=SC2154
 export SLURM_UNBUFFEREDIO=1
 printf '\n%s via\n' "$key"
-sh -c 'echo $$; eval "exec $1 sh"' --via "$via" | {
+# After a lost connection the job needs its allocation, to run on or to save its changes. srun would end at a closed pipe.
+outlast() { cat || cat > /dev/null; }
+{ sh -c 'echo $$; eval "exec $1 sh"' --via "$via" 2>&1 >&3 3>&- | outlast >&2 3>&-; } 3>&1 | {
     read -r waiting
     # A command that waits in a queue does not notice that home is gone. A write does.
     (trap '' PIPE; while sleep 1 > /dev/null && echo; do :; done; kill "$waiting") < /dev/null 2> /dev/null &
     IFS= read -r first
     { kill $!; wait $!; } 2> /dev/null
     printf '%s\n' "$first"
-    # After a lost connection the job needs its allocation to save its changes, and srun would end at a closed pipe.
-    cat || cat > /dev/null
+    outlast
 }
 exit

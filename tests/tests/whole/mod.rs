@@ -3,6 +3,7 @@
 mod beside;
 mod confined;
 mod crashes;
+mod detached;
 mod file_systems;
 mod files;
 mod gpu;

@@ -18,10 +18,10 @@ use protocol::transport::key_bytes::{random_bytes, to_hex};
 use super::Options;
 use super::starting::Starting;
 use crate::shared::job::Spec;
-use crate::shared::local;
 use crate::shared::requests::{self, Request, Use};
 use crate::shared::setup::{Intent, Route, Way};
 use crate::shared::view::{self, View};
+use crate::shared::{detached, local};
 
 /// Most containers on one host that later jobs can find, each with another view of the files.
 const NAMES: u32 = 8;
@@ -141,7 +141,7 @@ fn route(options: &Options, status: &Status, way: Way) -> Route {
 }
 
 /// Returns the daemon that has logged in to these `hosts`. A deputy holds it for as long as its container lingers.
-fn log_in(options: &Options, hosts: &[String]) -> anyhow::Result<(Held, Status)> {
+pub(super) fn log_in(options: &Options, hosts: &[String]) -> anyhow::Result<(Held, Status)> {
     linger::leave_removable_directory();
     let login = Login {
         programs: &options.programs,
@@ -253,7 +253,7 @@ struct Room {
 impl Room {
     /// A job counts at once, though the `load` shows it only after a second. Cores with warm caches count double.
     fn of(load: Option<Load>, container: Option<Use>) -> Room {
-        let Use { jobs, cores } = container.unwrap_or_default();
+        let Use { jobs, cores, .. } = container.unwrap_or_default();
         let cores = load.map_or(cores, |load| load.cores.into()).max(1);
         let busy = load.map_or(0.0, |load| load.runnable).max(jobs as f32);
         let worth = match cores as f32 - busy {
@@ -270,6 +270,11 @@ impl Room {
 
 /// Returns the names that the socket for a host may have. Jobs share a container only if they run the same programs with the same rights.
 fn names(options: &Options, host: &str, way: &str) -> anyhow::Result<Vec<String>> {
+    if let Some(job) = &options.detached {
+        return Ok((0..NAMES)
+            .map(|number| format!("{}-{number}", job.socket()))
+            .collect());
+    }
     // An allocation is shared only by jobs that ask for it to linger.
     if options.via.is_some() && options.linger.is_zero() {
         return Ok(Vec::new());
@@ -303,17 +308,22 @@ fn names(options: &Options, host: &str, way: &str) -> anyhow::Result<Vec<String>
         .collect())
 }
 
-/// Connects to a deputy that sees the files as this process does. One that is starting answers when it is ready.
+/// Asks a `deputy` for its view and its use. One that is starting answers when it is ready.
+pub(super) fn ask(deputy: &UnixStream) -> Option<(View, Use)> {
+    local::send(deputy, &Request::View, &[]).ok()?;
+    Some(local::receive(deputy).ok()?.0)
+}
+
+/// Connects to a deputy that sees the files as this process does, or is that of a detached job.
 fn join(name: &str) -> Option<(UnixStream, Use)> {
     let deputy = requests::connect(name).ok()?;
-    local::send(&deputy, &Request::View, &[]).ok()?;
-    let ((its, used), _) = local::receive::<(View, Use)>(&deputy).ok()?;
+    let (its, used) = ask(&deputy)?;
     let own = View::own(
         view::open_shared_memory()
             .as_ref()
             .and_then(view::device_of),
     );
-    its.is_like(&own).then_some((deputy, used))
+    (name.starts_with(detached::SOCKET) || its.is_like(&own)).then_some((deputy, used))
 }
 
 /// Connects to a container that lingers on a `host`.
@@ -347,6 +357,7 @@ fn start_or_join(
             host: host.to_owned(),
             confined: options.confined.clone(),
             borrowed: options.borrowed.clone(),
+            detached: options.detached.clone(),
             first_job: Box::new(job.clone()),
         };
         let of_host = |error| anyhow!("--whole on {host}: {error:#}");

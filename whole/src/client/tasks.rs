@@ -21,28 +21,6 @@ use crate::shared::untold;
 const ATTEMPTS: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(2);
 
-fn options(work: Work, command: Vec<OsString>) -> Options {
-    Options {
-        work,
-        command,
-        environment: Vec::new(),
-        wanted: Wanted::Usual,
-        via: None,
-        borrowed: Default::default(),
-        or_home: false,
-        programs: PathBuf::new(),
-        linger: Duration::ZERO,
-        timeout_s: None,
-        confined: None,
-        jobs: None,
-        verbose: 0,
-        is_quiet: false,
-        shows_progress: false,
-        report: false,
-        stats: None,
-    }
-}
-
 /// Runs the whole job of a `keeper`, and returns its exit code. Homenode has its `programs` in that directory.
 ///
 /// # Errors
@@ -58,7 +36,7 @@ pub fn keep(keeper: Keeper, programs: PathBuf) -> anyhow::Result<i32> {
         environment: std::env::vars_os().collect(),
         linger: keeper.linger,
         timeout_s: keeper.timeout_s,
-        ..options(Work::Keeper, vec![keeper.command.into()])
+        ..Options::of(Work::Keeper, vec![keeper.command.into()])
     });
     match ran? {
         super::Ran::There(code) => Ok(code),
@@ -77,7 +55,7 @@ pub fn stand_for(task: &Task) -> anyhow::Result<i32> {
     let entries = Vec::from_iter(variables.map(|(_, entry)| entry));
     let options = Options {
         environment: entries.iter().filter_map(|entry| split(entry)).collect(),
-        ..options(Work::Task, std::env::args_os().collect())
+        ..Options::of(Work::Task, std::env::args_os().collect())
     };
     // It only names this process for tools.
     let _ = CString::new(Path::new(&file).file_name().unwrap_or_default().as_bytes())

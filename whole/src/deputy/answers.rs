@@ -32,6 +32,7 @@ pub(super) fn welcome(root: Found) -> anyhow::Result<Welcome> {
             .into(),
         identity: blake3::hash(node::api::paths::machine().as_bytes()).into(),
         pids,
+        boot: sys::proc_text::read("/proc/sys/kernel/random/boot_id").unwrap_or_default(),
     })
 }
 

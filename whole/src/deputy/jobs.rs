@@ -68,6 +68,7 @@ pub(super) fn serve(deputy: &Arc<Deputy>, socket: UnixStream) -> io::Result<()> 
                 let used = Use {
                     jobs: state.working_jobs().count() as u32,
                     cores: state.ready.as_ref().map_or(1, |ready| ready.cores),
+                    has_saved: !state.saved.is_empty() && !state.has_processes(),
                 };
                 let shared_memory = state.shared_memory.filter(|_| state.has_processes());
                 drop(state);
@@ -168,7 +169,8 @@ fn run(
     }
     history.iter().for_each(|history| history.replay(deputy));
     let told = Running::new(deputy, client, (id, work), streams, before).conclude(&directory);
-    history.iter().for_each(|history| history.record(deputy));
+    // A detached job has only begun.
+    (history.iter().filter(|_| work != Work::Detach)).for_each(|history| history.record(deputy));
     told
 }
 
@@ -206,7 +208,7 @@ fn start(
     let (directory, umask) = (PathBuf::from(&spec.directory), spec.umask);
     let validate = |mirror: &mut Mirror| {
         // Its keeper has checked all files, and home has been watching them since.
-        if work == Work::Task {
+        if work == Work::Task || work.is_of_runtime() {
             mirror.catch_up_fully();
             return mirror.list_along_locally(&directory);
         }

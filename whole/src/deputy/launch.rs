@@ -1,6 +1,6 @@
 //! Starting the host's runtime, and accepting its lanes.
 
-use std::io::{self, Read};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, TcpStream};
 use std::os::fd::AsFd;
 use std::path::Path;
@@ -11,18 +11,19 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use nix::poll::PollFlags;
-use node::api::daemon::{Client, Reply, Request};
-use node::api::job::{HOME_NODE, shown};
+use node::api::daemon::Client;
+use node::api::job::shown;
 use node::api::job_daemon::{self, Held};
 use node::api::lanes::Taker;
 use node::api::server::{Serving, serve_each};
 use node::{listen, supervisor_process};
-use protocol::messages::supervisor_setup::{Borrowed, ByDaemon, RuntimeSetup};
+use protocol::messages::supervisor_setup::{Borrowed, ByDaemon, Detached, RuntimeSetup};
 use protocol::transport::key_bytes::{random_bytes, to_hex};
 use protocol::{Closer, Kind, Lane, LaneError, LastingLanes, Receiver, Secret, Sender};
 use sys::thread::SMALL_STACK_BYTES;
 
 use super::{Setup, Way};
+use crate::shared::runtimes::{self, Starting};
 use crate::shared::{threads, wire};
 
 /// How long a runtime on this machine may take to save its changes.
@@ -78,7 +79,7 @@ struct Door {
 pub(super) fn launch(
     setup: &Setup,
     programs: &Path,
-    borrowed: Borrowed,
+    (borrowed, detached): (Borrowed, Option<Detached>),
 ) -> anyhow::Result<Launched> {
     let name = setup.route.way.daemon();
     let daemon = name
@@ -105,38 +106,20 @@ pub(super) fn launch(
         events: events.clone(),
         admitted: 0.into(),
     });
-    let ids = sys::process::ids();
     let told = RuntimeSetup {
-        version: cluster::load::JOBS_VERSION,
         by_daemon: taker.as_ref().map(|_| ByDaemon { port: 0, id }),
-        whole: Some(wire::VERSION),
         borrowed,
+        detached,
         timeout_s: setup.route.timeout_s,
-        ..RuntimeSetup::new(
-            listener.local_addr()?,
-            door.secret.to_hex(),
-            HOME_NODE + 1,
-            (ids.uid, ids.gid),
-        )
+        ..runtimes::setup(listener.local_addr()?, &door.secret)
     };
-    let (child, log): (_, Box<dyn Read + Send>) = if is_near {
-        let (child, log) = supervisor_process::start(programs, &told)?;
-        (
-            Some(child),
-            Box::new(log.context("its runtime has no log")?),
-        )
-    } else {
-        let start = Request::Start {
-            node: setup.host.clone(),
-            setup: Box::new(told),
-            confined: setup.confined.is_some(),
-        };
-        let (reply, log) = Client::of_job(name)?.ask_and_listen(&start)?;
-        if let Reply::Tunnel(round_trip) = reply {
-            door.tunnel.get_or_init(|| round_trip);
-        }
-        (None, Box::new(log))
-    };
+    let Starting { child, log, tunnel } = runtimes::start(
+        (&setup.route.way, &setup.host),
+        programs,
+        told,
+        setup.confined.is_some(),
+    )?;
+    tunnel.inspect(|round_trip| _ = door.tunnel.get_or_init(|| *round_trip));
     threads::spawn("host-log", move || {
         let mut last = None;
         supervisor_process::each_line(log, |line| {

@@ -57,9 +57,14 @@ impl Deputy {
     /// Ends the container, and waits until the last changes are made and the last jobs are told.
     pub(super) fn end(&self) {
         let told = Instant::now();
-        [ToHost::Ping, ToHost::End]
-            .iter()
-            .for_each(|message| self.host.send(message));
+        let state = lock(&self.state);
+        // A detached job outlives this deputy.
+        let goes_on = state.record.is_some() && state.has_processes();
+        drop(state);
+        if !goes_on {
+            self.host.send(&ToHost::Ping);
+            self.host.send(&ToHost::End);
+        }
         drop(self.wait_within(REPORTED_AFTER, |state| state.silence.is_some()));
         let mut applied = None;
         let mut has_progress = |state: &State| {

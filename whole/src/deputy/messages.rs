@@ -75,6 +75,7 @@ impl Deputy {
                         how_to_fetch: self.setup.how_to_fetch(),
                         cores,
                         exceeds_home,
+                        ends_at_logout: state.ends_at_logout,
                         ..Started::default()
                     })
                 });
@@ -135,6 +136,10 @@ impl Deputy {
             ToHome::LeaveFifo(node) => self.change(|state| state.fifos.leave(node)),
             ToHome::Unpassed => lock(&self.state).has_unpassed = true,
             ToHome::CacheIsFull => lock(&self.state).has_full_cache = true,
+            ToHome::Handover(_) => return Err("it has handed a job over unasked".to_owned()),
+            ToHome::Finished(status) => {
+                (lock(&self.state).record.iter()).for_each(|record| record.note_status(status))
+            }
             ToHome::Pong => {}
             ToHome::Ping => self.host.send(&ToHost::Pong),
         }

@@ -3,6 +3,7 @@
 //! Every path is made of checked names and opened without following links, so a replica reaches only what it has been shown.
 
 mod access;
+mod adoption;
 mod attempts;
 mod attributes;
 mod audits;
@@ -10,6 +11,7 @@ mod compare;
 mod conflicts;
 mod content;
 mod create;
+mod durability;
 mod events;
 mod failures;
 mod listing;
@@ -134,6 +136,7 @@ pub(crate) struct Mirror {
     findings: events::Findings,
     /// The files of ssh's configuration, by their device and inode numbers.
     of_ssh: HashSet<(u64, u64)>,
+    is_durable: bool,
     updates: Vec<Update>,
 }
 
@@ -179,6 +182,7 @@ impl Mirror {
             locks: locks::Locks::default(),
             findings: events::Findings::default(),
             of_ssh: ssh::included(ssh::DIRECTORY.as_ref()),
+            is_durable: false,
             updates: Vec::new(),
         };
         let id = mirror.add(None, &status);

@@ -9,6 +9,7 @@ use protocol::contact::REPORTED_AFTER;
 use replica::Seq;
 
 use super::fifos;
+use crate::shared::detached::Record;
 use crate::shared::job::Work;
 use crate::shared::requests::Started;
 use crate::shared::sockets::Addresses;
@@ -82,6 +83,10 @@ pub(super) struct State {
     pub(super) has_ended: bool,
     /// Why the host is gone.
     pub(super) lost: Option<String>,
+    /// That of the container's detached job. It takes all problems.
+    pub(super) record: Option<Arc<Record>>,
+    /// See [`wire::Handover::End`].
+    pub(super) ends_at_logout: bool,
 }
 
 pub(super) struct Job {
@@ -167,7 +172,9 @@ impl State {
 
     /// Has all jobs tell these problems, or else the next one.
     pub(super) fn add_problems(&mut self, problems: &[String]) {
-        if self.working_jobs().next().is_none() {
+        if let Some(record) = &self.record {
+            return record.add_problems(problems);
+        } else if self.working_jobs().next().is_none() {
             self.leave_untold(problems);
         }
         self.working_jobs()

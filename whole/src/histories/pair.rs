@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
+use replica::salvage::Salvage;
 use replica::{
-    CHUNK_BYTES, Change, Effect, Extent, Kind, Name, NewMode, NodeId, Place, Refusal, Replica, Seq,
-    SetAttr, SpoolId, Step, Unmade, Update, Version, Write,
+    CHUNK_BYTES, Change, Effect, Extent, Handover, Kind, Name, NewMode, NodeId, Place, Refusal,
+    Replica, Seq, SetAttr, SpoolId, Step, Unmade, Update, Version, Write,
 };
 use rustix::io::Errno;
 
@@ -34,6 +35,8 @@ pub(super) struct Pair {
     /// The references that the kernel holds.
     lookups: Vec<NodeId>,
     pub(super) problems: Vec<String>,
+    /// The saved changes and the rest of a handover that is under way.
+    handover: Option<(std::fs::File, Handover)>,
 }
 
 fn require(is_true: bool) -> Result<(), ()> {
@@ -58,6 +61,7 @@ impl Pair {
             cache: HashMap::new(),
             lookups: Vec::new(),
             problems: Vec::new(),
+            handover: None,
         }
     }
 
@@ -118,6 +122,7 @@ impl Pair {
     /// Does something that could happen at any time, and says what.
     pub(super) fn step(&mut self, random: &mut SmallRng) -> Option<String> {
         let what = match random.random_range(0..16) {
+            0..8 if self.replica.is_alone() => return None,
             0 | 1 => {
                 let until = random.random_range(self.replica.sent()..=self.replica.head());
                 self.send(
@@ -201,16 +206,66 @@ impl Pair {
 
     /// Returns a file with the changes that are `unmade`.
     pub(super) fn save(&mut self, unmade: Unmade) -> std::fs::File {
-        let file = tempfile::tempfile().unwrap();
         let salvage = self.replica.salvage(unmade, &[]);
+        self.write(&salvage)
+    }
+
+    fn write(&self, salvage: &Salvage) -> std::fs::File {
+        let file = tempfile::tempfile().unwrap();
         let copy = |piece: saved::Piece| {
             file.write_all_at(
                 &self.spools[&piece.spool][piece.offset as usize..][..piece.bytes],
                 piece.at,
             )
         };
-        saved::write(&file, &salvage, &[], copy).unwrap();
+        saved::write(|bytes, at| file.write_all_at(bytes, at), salvage, &[], copy).unwrap();
         file
+    }
+
+    /// Ends the deputy of a detached job. After a `power_cut` nobody repairs home's files.
+    pub(super) fn lose_deputy(&mut self, power_cut: bool) {
+        if !power_cut {
+            crate::shared::journal::repair(&self.journal, &self.home);
+        }
+        let new = Pair::new(&self.home);
+        (self.mirror, self.journal) = (new.mirror, new.journal);
+        (self.to_host, self.to_home, self.handover) = Default::default();
+        self.replica.leave_home();
+    }
+
+    /// Begins a handover. The job goes on meanwhile.
+    pub(super) fn hand_over(&mut self) {
+        let handover = self.replica.hand_over(&[]).unwrap();
+        self.handover = Some((self.write(&handover.salvage), handover));
+    }
+
+    /// Makes the changes of the handover at home. Returns the paths that are diverted.
+    pub(super) fn replay_handover(&mut self) -> Vec<(PathBuf, PathBuf)> {
+        let mut told = saved::Replayed::default();
+        (self.handover.iter())
+            .for_each(|(file, _)| saved::replay(file, &self.home, "host", &mut told));
+        self.problems
+            .extend(told.conflicts.into_iter().chain(told.errors));
+        let inside = |path: &Path| Path::new("/").join(path.strip_prefix(&self.home).unwrap());
+        (told
+            .diverted
+            .iter()
+            .map(|(path, beside)| (inside(path), inside(beside))))
+        .collect()
+    }
+
+    /// Gives the replica a new deputy, if it has none.
+    pub(super) fn rejoin(&mut self) {
+        if !self.replica.is_alone() {
+            return;
+        } else if self.handover.is_none() {
+            self.hand_over();
+        }
+        let diverted = self.replay_handover();
+        let (_, handover) = self.handover.take().unwrap();
+        let mounts = self.at_home(|mirror| mirror.adopt(handover.inventory, &diverted));
+        self.replica.rejoin(handover.reached, &mounts);
+        self.deliver(usize::MAX);
     }
 
     pub(super) fn start_job(&mut self) {
@@ -227,6 +282,8 @@ impl Pair {
     fn serve<T>(&mut self, call: impl Fn(&mut Replica) -> Result<T, Refusal>) -> Result<T, ()> {
         for _ in 0..10 {
             match call(&mut self.replica) {
+                Err(Refusal::Await(_)) if self.replica.is_alone() => {}
+                Err(Refusal::Miss(_)) if self.replica.is_alone() => self.rejoin(),
                 Err(Refusal::Miss(request)) => {
                     self.at_home(|mirror| mirror.answer(&request));
                     require(!self.deliver(usize::MAX))?;
@@ -291,6 +348,10 @@ impl Pair {
                 };
                 for index in range.start / CHUNK_BYTES..range.end.div_ceil(CHUNK_BYTES) {
                     let Some(chunk) = self.cache.get(&(version, index)) else {
+                        if self.replica.is_alone() {
+                            self.rejoin();
+                            continue 'again;
+                        }
                         let mut chunk = self
                             .at_home(|mirror| {
                                 mirror

@@ -1,6 +1,7 @@
 //! The replica as all threads share it. No I/O happens under its lock, and no thread waits for home: a call that needs
 //! home is parked.
 
+pub(super) mod absence;
 mod actors;
 mod barriers;
 pub(super) mod checks;
@@ -28,6 +29,7 @@ use std::time::{Duration, Instant};
 use foldhash::{HashMap, HashSet};
 use protocol::messages::supervisor_setup::Storage;
 use protocol::window::{Requests, Sent};
+use replica::salvage::Salvage;
 use replica::{Effect, NodeId, Refusal, Replica, Request, Seq, SpoolId};
 use sys::thread::lock;
 
@@ -107,6 +109,22 @@ pub(super) struct State {
     /// Frames that have come from home.
     heard: u64,
     pub(super) is_lost: bool,
+    /// How often home has come back to a detached job.
+    returns: u64,
+}
+
+impl State {
+    /// Returns the spools with the job's bytes of a `salvage`.
+    fn spools_of(&self, salvage: &Salvage) -> HashMap<SpoolId, Arc<Spool>> {
+        let ids = salvage.outcomes.iter().filter_map(|(_, spool)| *spool);
+        ids.filter_map(|id| Some((id, Arc::clone(self.spools.get(&id)?))))
+            .collect()
+    }
+
+    /// Whether nothing has to wait any longer for home to apply entry `seq`.
+    fn is_past(&self, seq: Seq) -> bool {
+        self.acknowledged >= seq || self.is_lost || self.replica.is_alone()
+    }
 }
 
 impl Files {
@@ -132,6 +150,7 @@ impl Files {
             denied: HashSet::default(),
             heard: 0,
             is_lost: false,
+            returns: 0,
         };
         Ok(Files {
             state: Timed::new(state),

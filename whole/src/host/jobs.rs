@@ -18,9 +18,10 @@ use super::Services;
 use super::container::init::{FromInit, ToInit};
 use super::container::leader::Report;
 use super::container::{Container, fetch};
+use super::detached::{self, job::DetachedJob};
 use super::files::shared_memory::{Layers, Pass};
 use super::files::{Costs, Files};
-use crate::shared::job::{Channel, Exit, FILES_MAX, Spec, Work};
+use crate::shared::job::{Channel, Exit, FAILED, FILES_MAX, Spec, Work};
 use crate::shared::saved::Purpose;
 use crate::shared::sockets::News;
 use crate::shared::stream::{self, End, Side, Stream};
@@ -50,6 +51,9 @@ pub(super) enum Order {
         began: u64,
         signal: i32,
     },
+    /// Home has gone away from a detached job, or is back.
+    Leave,
+    Rejoin,
     End,
 }
 
@@ -156,13 +160,17 @@ impl Jobs {
                 }
                 Order::Start(job, spec, now) => {
                     self.received = job;
-                    if let Err(error) = self.start(job, &spec, now) {
+                    let started = match spec.work.is_of_runtime() {
+                        true => self.serve(job, &spec),
+                        false => self.start(job, *spec, now),
+                    };
+                    if let Err(error) = started {
                         self.files
                             .home
                             .send(&ToHome::Ended(job, Err(format!("{error:#}"))));
-                        if !lock(&self.files.state).is_busy {
-                            self.report_idle();
-                        }
+                    }
+                    if !lock(&self.files.state).is_busy {
+                        self.report_idle();
                     }
                 }
                 Order::Stream(id, flow) => {
@@ -199,6 +207,14 @@ impl Jobs {
                         home.send(&ToHome::Processes(processes.list()))
                     });
                 }
+                Order::Leave => {
+                    self.streams
+                        .drain()
+                        .for_each(|(_, stream)| stream.abandon());
+                    self.services.network.connections.abandon();
+                }
+                Order::Rejoin if !lock(&self.files.state).is_busy => self.report_idle(),
+                Order::Rejoin => {}
                 Order::End => break,
             }
         }
@@ -280,30 +296,12 @@ impl Jobs {
         });
     }
 
-    fn start(&mut self, job: JobId, spec: &Spec, now: Time) -> anyhow::Result<()> {
-        self.catch_up();
-        if let Some(error) = &self.unmounted {
-            anyhow::bail!(
-                "give the container home's mounts: {error:#}; `mosctl containers --end` starts afresh"
-            );
-        }
-        let is_lone = self
-            .files
-            .with(|state| (state.jobs == 0).then(|| state.replica.adopt()))
-            .is_some();
-        self.services.saver.note_job(spec, is_lone);
-        self.files.actors.begin(job, spec);
-        self.invalidate();
-        // A daemon of an earlier job may work for this one.
-        if self
-            .files
-            .with(|state| state.is_busy && state.replica.has_unchecked())
-        {
-            super::files::checks::await_around(&self.files, &self.services.processes.held());
-        }
-        clock::await_time(ClockId::CLOCK_REALTIME, now)
-            .map_err(|seconds| anyhow::anyhow!(clock::complaint(-seconds)))?;
-        let (socket, of_leader) = UnixStream::pair()?;
+    /// Returns the streams of a job, and its own ends of them.
+    fn open_streams(
+        &mut self,
+        job: JobId,
+        spec: &Spec,
+    ) -> anyhow::Result<(Vec<Arc<Stream>>, Vec<OwnedFd>)> {
         let channels = spec
             .streams()
             .map(|channel| Ok((channel, stream::ends(channel)?)))
@@ -326,8 +324,64 @@ impl Jobs {
             streams.push(stream);
             of_job.push(theirs);
         }
-        let (services, costs, spec) =
-            (Arc::clone(&self.services), self.files.costs(), spec.clone());
+        Ok((streams, of_job))
+    }
+
+    fn detached(&self) -> anyhow::Result<Arc<DetachedJob>> {
+        (self.services.detached.clone()).context("the container is not that of a detached job")
+    }
+
+    /// Starts a job that has no process.
+    fn serve(&mut self, job: JobId, spec: &Spec) -> anyhow::Result<()> {
+        let (detached, work) = (self.detached()?, spec.work);
+        let (streams, of_job) = self.open_streams(job, spec)?;
+        let (services, costs) = (Arc::clone(&self.services), self.files.costs());
+        if work != Work::Forget && detached.is_lost() {
+            let line = "the job has ended with its runtime: changes that had not come home by then are lost";
+            self.files
+                .home
+                .send(&ToHome::Problems(vec![line.to_owned()]));
+        }
+        let serve = move || {
+            let exit = detached
+                .serve(work, of_job)
+                .map_err(|error| format!("{error:#}"));
+            conclude(&services, job, (exit, Vec::new()), &streams, &costs);
+        };
+        threads::spawn("attached", serve).context("start a thread")
+    }
+
+    fn start(&mut self, job: JobId, mut spec: Spec, now: Time) -> anyhow::Result<()> {
+        self.catch_up();
+        if let Some(error) = &self.unmounted {
+            anyhow::bail!(
+                "give the container home's mounts: {error:#}; `mosctl containers --end` starts afresh"
+            );
+        }
+        let is_lone = self
+            .files
+            .with(|state| (state.jobs == 0).then(|| state.replica.adopt()))
+            .is_some();
+        self.services.saver.note_job(&spec, is_lone);
+        self.files.actors.begin(job, &spec);
+        self.invalidate();
+        // A daemon of an earlier job may work for this one.
+        if self
+            .files
+            .with(|state| state.is_busy && state.replica.has_unchecked())
+        {
+            super::files::checks::await_around(&self.files, &self.services.processes.held());
+        }
+        clock::await_time(ClockId::CLOCK_REALTIME, now)
+            .map_err(|seconds| anyhow::anyhow!(clock::complaint(-seconds)))?;
+        let (socket, of_leader) = UnixStream::pair()?;
+        let (streams, mut of_job) = self.open_streams(job, &spec)?;
+        let mut detached = None;
+        if spec.work == Work::Detach {
+            let own = detached.insert(self.detached()?);
+            of_job = own.begin(&mut spec, &self.files.home)?;
+        }
+        let (services, costs) = (Arc::clone(&self.services), self.files.costs());
         local::send(
             &self.container.socket,
             &ToInit::Lead(
@@ -344,8 +398,23 @@ impl Jobs {
             .with(|state| (state.jobs, state.is_busy) = (state.jobs + 1, true));
         self.files.upload_due.notify_one();
         let watch = move || {
-            let report = follow(&services, (job, &socket), spec, of_job);
-            conclude(&services, job, report, &streams, &costs);
+            let mut is_told = false;
+            let mut tell = |report| {
+                if !std::mem::replace(&mut is_told, true) {
+                    conclude(&services, job, report, &streams, &costs);
+                }
+            };
+            let executed = || tell((Ok(Exit::default()), Vec::new()));
+            let report = follow(&services, (job, &socket), (spec, of_job), executed);
+            (services.files).with(|state| state.jobs = state.jobs.saturating_sub(1));
+            services.files.upload_due.notify_one();
+            if let Some(detached) = detached {
+                detached.finish(report.0.as_ref().map_or(FAILED << 8, |exit| exit.status));
+                services.conclude();
+                detached::report_end(&services);
+                detached::end_if_forsaken(&services);
+            }
+            tell(report);
         };
         let watcher = threads::spawn_joinable("job", watch)
             .inspect_err(|_| self.files.with(|state| state.jobs -= 1))
@@ -357,11 +426,12 @@ impl Jobs {
 }
 
 /// Gives a leader its job, and waits for the end. Returns that, and the files that the job was writing if it has been killed.
+/// Calls `executed` when the command of a detached job runs.
 fn follow(
     services: &Services,
     (job, leader): (JobId, &UnixStream),
-    spec: Spec,
-    streams: Vec<OwnedFd>,
+    (spec, streams): (Spec, Vec<OwnedFd>),
+    mut executed: impl FnMut(),
 ) -> (Result<Exit, String>, Vec<NodeId>) {
     let (keeper, saver, work) = (&services.keeper, &services.saver, spec.work);
     // A task's keeper has cleaned up.
@@ -372,7 +442,10 @@ fn follow(
     };
     let mut are_more_to_come = false;
     if work.is_about_saved() {
-        are_more_to_come = services.siblings.check(leader);
+        are_more_to_come = services
+            .siblings
+            .as_ref()
+            .is_some_and(|siblings| siblings.check(leader));
         saver.save();
         saved.extend(saver.shelf.take(Purpose::Cleanup));
         saved.splice(..0, saver.shelf.take(Purpose::Changes));
@@ -388,6 +461,7 @@ fn follow(
     let exit = loop {
         match local::receive(leader) {
             Ok((Report::Leads(session), _)) => services.files.actors.lead(job, session),
+            Ok((Report::Executed, _)) => executed(),
             Ok((Report::Abandoned(group), _)) => {
                 services.processes.await_stop(group);
                 incomplete = keeper.being_written(Some(group));
@@ -423,8 +497,6 @@ fn conclude(
     before: &Costs,
 ) {
     let files = &services.files;
-    files.with(|state| state.jobs = state.jobs.saturating_sub(1));
-    files.upload_due.notify_one();
     let after = services.conclude();
     streams.iter().for_each(|stream| stream.conclude());
     let costs = files.costs();

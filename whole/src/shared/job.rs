@@ -34,12 +34,23 @@ pub enum Work {
     Task,
     /// It holds the container open for such parts: see [`Role::Keeper`](node::api::task::Role::Keeper).
     Keeper,
+    /// It starts its command as the container's detached job, and ends when that has been executed.
+    Detach,
+    /// It writes that job's [output](crate::shared::output) from this `offset` on, and ends as that job does.
+    Attach { offset: u64, cancels: bool },
+    /// It removes that output.
+    Forget,
 }
 
 impl Work {
     /// Whether it is about the changes that did not reach home.
     pub(crate) fn is_about_saved(self) -> bool {
         matches!(self, Work::Fetch | Work::Discard)
+    }
+
+    /// Whether the host's runtime does it, without a process in the container.
+    pub(crate) fn is_of_runtime(self) -> bool {
+        matches!(self, Work::Attach { .. } | Work::Forget)
     }
 }
 
@@ -73,6 +84,32 @@ pub struct Spec {
 }
 
 impl Spec {
+    /// Describes a job that has no command, and writes to one stream.
+    pub(crate) fn of(work: Work) -> Spec {
+        Spec {
+            work,
+            host: String::new(),
+            is_confined: false,
+            command: Vec::new(),
+            file: None,
+            environment: Vec::new(),
+            directory: "/".into(),
+            umask: 0o022,
+            limits: Vec::new(),
+            nice: 0,
+            blocked: 0,
+            ignored: 0,
+            files: vec![Inherited {
+                numbers: vec![libc::STDOUT_FILENO, libc::STDERR_FILENO],
+                source: Source::Stream(Channel::Output),
+            }],
+            terminal: None,
+            terminals: Vec::new(),
+            interpreters: None,
+            jobs: None,
+        }
+    }
+
     /// Returns the value of an environment variable.
     pub(crate) fn variable(&self, name: &str) -> Option<&OsString> {
         self.environment

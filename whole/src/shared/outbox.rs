@@ -29,6 +29,8 @@ struct Queue {
     /// Whether the last frame is to be sent although it is not full.
     is_due: bool,
     is_lost: bool,
+    /// Counts the lanes. The thread of an earlier one ends.
+    lane: u64,
 }
 
 impl Queue {
@@ -46,9 +48,30 @@ impl<T: Serialize + 'static> Outbox<T> {
             drained: Condvar::new(),
             messages: PhantomData,
         });
-        let own = Arc::clone(&outbox);
-        threads::spawn("outbox", move || own.run(sender))?;
-        Ok(outbox)
+        outbox.connect(sender).map(|()| outbox)
+    }
+
+    /// Sends further messages on another lane.
+    pub(crate) fn connect(self: &Arc<Self>, sender: Sender) -> std::io::Result<()> {
+        let (own, lane) = (Arc::clone(self), self.reset(false));
+        threads::spawn("outbox", move || own.run(sender, lane))
+    }
+
+    /// Drops all messages until it is [connected](Self::connect) again.
+    pub(crate) fn disconnect(&self) {
+        self.reset(true);
+    }
+
+    fn reset(&self, is_lost: bool) -> u64 {
+        let mut queue = lock(&self.queue);
+        *queue = Queue {
+            is_lost,
+            lane: queue.lane + 1,
+            ..Queue::default()
+        };
+        self.filled.notify_all();
+        self.drained.notify_all();
+        queue.lane
     }
 
     /// Queues a message. The lane's receiver finds out if the lane is lost.
@@ -108,15 +131,22 @@ impl<T: Serialize + 'static> Outbox<T> {
         }));
     }
 
-    fn run(&self, mut sender: Sender) {
+    fn run(&self, mut sender: Sender, lane: u64) {
         loop {
-            let mut queue = threads::wait(&self.filled, &self.queue, Queue::has_frame);
+            let is_due = |queue: &Queue| queue.has_frame() || queue.lane != lane;
+            let mut queue = threads::wait(&self.filled, &self.queue, is_due);
+            if queue.lane != lane {
+                return;
+            }
             let frame = queue.frames.pop_front().unwrap_or_default();
             queue.is_due &= !queue.frames.is_empty();
             drop(queue);
             sender.begin().extend_from_slice(&frame);
             let sent = sender.send_packed(Kind::Whole, 0);
             let mut queue = lock(&self.queue);
+            if queue.lane != lane {
+                return;
+            }
             queue.bytes -= frame.len();
             queue.is_lost = sent.is_err();
             self.drained.notify_all();

@@ -10,6 +10,7 @@ use anyhow::Context;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use serde::{Deserialize, Serialize};
 
+use crate::shared::detached::{self, DetachedJob};
 use crate::shared::job::{Exit, Spec};
 use crate::shared::local;
 use crate::shared::wire::Progress;
@@ -42,6 +43,8 @@ pub(crate) struct Use {
     /// Its jobs and tasks.
     pub(crate) jobs: u32,
     pub(crate) cores: u32,
+    /// Whether it has no process, and its host keeps changes that did not reach home.
+    pub(crate) has_saved: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -81,6 +84,8 @@ pub(crate) struct Started {
     pub(crate) saved: Vec<crate::shared::saved::Summary>,
     /// The advice for such changes.
     pub(crate) how_to_fetch: String,
+    /// Whether systemd kills a detached job when its login ends.
+    pub(crate) ends_at_logout: bool,
 }
 
 /// The end of a job. Figures include the container's other jobs of that time.
@@ -161,7 +166,7 @@ pub(crate) fn abstract_names(prefix: &str) -> io::Result<BTreeSet<String>> {
         .collect())
 }
 
-/// Returns this user's containers that have started.
+/// Returns this user's containers that have started, but for those of detached jobs.
 ///
 /// # Errors
 /// `/proc` cannot be read.
@@ -178,8 +183,21 @@ pub fn containers() -> anyhow::Result<Vec<Container>> {
     };
     Ok(names
         .into_iter()
+        .filter(|name| !name.starts_with(detached::SOCKET))
         .filter_map(|name| describe(&name).ok())
         .collect())
+}
+
+impl DetachedJob {
+    /// Returns the beginning of the names of its deputies' sockets.
+    pub(crate) fn socket(&self) -> String {
+        format!("{}{}", detached::SOCKET, self.runtime.id)
+    }
+
+    /// Whether it has a deputy.
+    pub fn is_connected(&self) -> bool {
+        abstract_names(&format!("{NAME}{}", self.socket())).is_ok_and(|names| !names.is_empty())
+    }
 }
 
 impl Container {

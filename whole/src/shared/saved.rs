@@ -64,9 +64,10 @@ fn written_pieces(outcome: &Outcome) -> impl Iterator<Item = (u64, usize)> {
     })
 }
 
-/// Writes the `salvage` of these `commands` into `out`, but for the job's bytes: `copy` writes each piece of those.
+/// Writes the `salvage` of these `commands` but for the job's bytes: `copy` writes each piece of those.
+/// `write_at` writes all others, at their offsets.
 pub(crate) fn write(
-    out: &File,
+    write_at: impl Fn(&[u8], u64) -> io::Result<()>,
     salvage: &Salvage,
     commands: &[String],
     mut copy: impl FnMut(Piece) -> io::Result<()>,
@@ -76,10 +77,9 @@ pub(crate) fn write(
         encoding::encode(&item, &mut bytes);
         let length = bytes.len() as u32 - 4;
         bytes[..4].copy_from_slice(&length.to_le_bytes());
-        out.write_all_at(&bytes, *at)
-            .map(|()| *at += bytes.len() as u64)
+        write_at(&bytes, *at).map(|()| *at += bytes.len() as u64)
     };
-    out.write_all_at(MAGICS[0], 0)?;
+    write_at(MAGICS[0], 0)?;
     let mut at = MAGICS[0].len() as u64;
     put(&mut at, Item::Commands(commands.to_vec()))?;
     for departure in &salvage.departures {

@@ -6,10 +6,13 @@ use confine::grants::Grant;
 use protocol::messages::supervisor_setup::Borrowed;
 use serde::{Deserialize, Serialize};
 
+use super::detached::DetachedJob;
 use super::job::Spec;
 
 /// The deputy's name, and its first argument.
 pub const DEPUTY: &str = "homenode-whole";
+/// The same for the process that gives a detached job a new deputy.
+pub const RECONNECTOR: &str = "homenode-redial";
 
 /// What a job under `--confine` may use.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -27,6 +30,7 @@ pub(crate) struct Intent {
     pub(crate) host: String,
     pub(crate) confined: Option<Confined>,
     pub(crate) borrowed: Borrowed,
+    pub(crate) detached: Option<DetachedJob>,
     pub(crate) first_job: Box<Spec>,
 }
 

@@ -9,6 +9,7 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
+use replica::inventory::{Expected, Item};
 use replica::{Change, Found, Lock, NodeId, Request, Seq, Time, Update};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -21,7 +22,7 @@ pub use crate::shared::saved::Summary;
 pub use crate::shared::sockets::{Binding, Endpoint, Kind, News, Notice, Twin};
 
 /// Changes with any of these messages.
-pub const VERSION: u16 = 8;
+pub const VERSION: u16 = 9;
 /// The numbers in the first frame of each lane.
 pub const CONTROL_LANE: u64 = 1;
 pub const LOG_LANE: u64 = 2;
@@ -52,6 +53,26 @@ pub enum Question {
         to: Endpoint,
         twin: Option<Twin>,
     },
+}
+
+impl Question {
+    /// Returns the answer while home is away. Its processes cannot be reached, and exclude nobody.
+    pub(crate) fn answer_without_home(&self) -> Answer {
+        match self {
+            Question::Lock(..)
+            | Question::TestLock(..)
+            | Question::LockOutput(..)
+            | Question::Bind(..)
+            | Question::Listen(_) => Ok(None),
+            Question::Lives(_) => Err(libc::ESRCH),
+            Question::OpenFifo { .. } => Err(libc::ENXIO),
+            Question::Connect {
+                to: Endpoint::Internet(to),
+                ..
+            } if !to.ip().to_canonical().is_loopback() => Err(libc::ENETUNREACH),
+            Question::Connect { .. } => Err(libc::ECONNREFUSED),
+        }
+    }
 }
 
 /// The lock that [`Question::TestLock`] has found, or an errno.
@@ -97,11 +118,31 @@ pub struct Welcome {
     pub identity: [u8; 32],
     /// The ids of home's processes, ascending.
     pub pids: Vec<i32>,
+    /// Changes when home reboots.
+    pub boot: String,
+}
+
+/// The first messages of a detached job's container for each deputy.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Handover {
+    /// A part of a file of [saved changes](crate::shared::saved), at this offset.
+    Bytes(u64, ByteBuf),
+    /// That file is complete, and the inventory begins with this root. No id of home is higher than the second.
+    Root(Expected, NodeId),
+    Items(Vec<Item>),
+    /// After an inventory the answer is [`ToHost::Adopted`].
+    End {
+        last_job: JobId,
+        /// Whether systemd kills what is left of a login there.
+        ends_at_logout: bool,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub enum ToHost {
     Welcome(Box<Welcome>),
+    /// Home has made the changes of a [`Handover`]. Each pair has the former and the present id of a mount.
+    Adopted(Vec<(u64, u64)>),
     Update(Update),
     /// The updates before have answered this request.
     Answered(Request),
@@ -201,6 +242,9 @@ pub enum ToHome {
     Ping,
     /// Answers [`ToHost::Ping`].
     Pong,
+    Handover(Handover),
+    /// The detached job has ended with this status of waitpid(2).
+    Finished(i32),
 }
 
 /// The end of a job on the host.

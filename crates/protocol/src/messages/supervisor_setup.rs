@@ -81,6 +81,9 @@ pub struct RuntimeSetup {
     /// What that container is to have of its host.
     #[serde(default, skip_serializing_if = "is_default")]
     pub borrowed: Borrowed,
+    /// The detached job that it is for.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub detached: Option<Detached>,
 }
 
 impl RuntimeSetup {
@@ -119,6 +122,7 @@ impl RuntimeSetup {
             hosting: None,
             whole: None,
             borrowed: Borrowed::default(),
+            detached: None,
         }
     }
 }
@@ -186,6 +190,30 @@ pub struct Borrowed {
     pub gpu: bool,
     /// Whether it has the host's network in place of home's.
     pub network: bool,
+}
+
+/// A job that outlives its connections with home.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Detached {
+    /// Tells it from all others, in hexadecimal.
+    pub id: String,
+    /// The secret of the lanes to its runtime, in hexadecimal.
+    pub secret: String,
+    /// Whether it starts behind a command, and so maybe on another machine than the one that logins reach.
+    pub is_queued: bool,
+    /// Where its runtime listens. `None`: the runtime with this setup is to be that one.
+    pub address: Option<JobAddress>,
+}
+
+/// Where the runtime of a detached job listens.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobAddress {
+    /// The host name of its machine.
+    pub machine: String,
+    /// Its TCP port.
+    pub port: u16,
+    /// The version of what it exchanges with home.
+    pub version: u16,
 }
 
 /// A directory of the host in a container.

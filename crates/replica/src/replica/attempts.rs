@@ -48,7 +48,20 @@ impl Replica {
         self.log
             .push(Entry::Change(Change::Attempt(seq, attempt.clone())));
         self.attempts.open.insert(seq, (attempt, now));
+        if self.is_alone {
+            self.postpone_attempts();
+            return Err(Refusal::Await(0));
+        }
         Err(Refusal::Await(self.barrier()))
+    }
+
+    /// Logs the changes of all open attempts as usual, because home will not answer.
+    pub(super) fn postpone_attempts(&mut self) {
+        for seq in std::collections::BTreeSet::from_iter(self.attempts.open.keys().copied()) {
+            self.log.entries.remove(&seq);
+            self.conclude_attempt(seq, Verdict::Postponed);
+        }
+        (self.attempts.results.values_mut()).for_each(|(_, refresh)| *refresh = None);
     }
 
     /// Returns whether a call is repeated because home has made its change. It fails as that change has.

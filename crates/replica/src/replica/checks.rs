@@ -45,8 +45,12 @@ impl Replica {
         match top {
             _ if round != self.checks.round => {}
             Some(top) => _ = self.checks.unchecked.remove(&top),
-            None => self.checks.unchecked.clear(),
+            None => self.end_checks(),
         }
+    }
+
+    pub(super) fn end_checks(&mut self) {
+        self.checks.unchecked.clear();
     }
 
     /// Whether any tree is unchecked.

@@ -29,6 +29,11 @@ impl Replica {
         }
     }
 
+    /// Records that home holds no file open any more.
+    pub(super) fn forget_told(&mut self) {
+        self.opens.told.clear();
+    }
+
     /// Returns the files that may have these inode numbers.
     pub(super) fn shown_as(&self, inodes: &HashSet<u64>) -> impl Iterator<Item = NodeId> {
         // The kernel shows the id until it has asked for the attributes.

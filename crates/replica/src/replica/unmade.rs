@@ -44,11 +44,6 @@ struct Survey<'a> {
     files: HashMap<NodeId, Touched>,
 }
 
-fn ino_at_home(node: &Node) -> Option<u64> {
-    let of_home = (!node.has_own_ino).then_some(node.attr.ino);
-    (node.edits.as_ref().and_then(|edits| edits.ino_at_home)).or(of_home)
-}
-
 impl Replica {
     /// Returns the changes that are `unmade`. The `incomplete` files are dated back in them.
     pub fn salvage(&mut self, unmade: Unmade, incomplete: &[NodeId]) -> Salvage {
@@ -157,7 +152,7 @@ impl<'a> Survey<'a> {
         match node.edits.as_ref().map(|edits| edits.creation) {
             // Home could not make it.
             Some(Creation::Logged(seq)) if seq <= self.replica.log.applied => {
-                ino_at_home(node).is_some()
+                node.ino_at_home().is_some()
             }
             Some(Creation::Logged(seq)) => !self.replica.log.entries.contains_key(&seq),
             creation => creation != Some(Creation::Unlogged),
@@ -170,7 +165,11 @@ impl<'a> Survey<'a> {
 
     /// Whether a directory can be told from others at home.
     fn is_known(&self, dir: NodeId) -> bool {
-        self.replica.nodes.get(&dir).and_then(ino_at_home).is_some()
+        self.replica
+            .nodes
+            .get(&dir)
+            .and_then(Node::ino_at_home)
+            .is_some()
     }
 
     /// Returns all paths that these `places` may have at home.
@@ -223,7 +222,7 @@ impl<'a> Survey<'a> {
     /// A file whose creation is not confirmed is removed and made again: the host has all of it.
     fn departure(&self, node: &Node, file: &Touched, lives_on: bool) -> Option<Departure> {
         let is_moved = !file.former.is_empty() || file.names.iter().any(|it| self.is_adrift(it));
-        let is_needed = lives_on && ino_at_home(node).is_some();
+        let is_needed = lives_on && node.ino_at_home().is_some();
         let name = file.names.first().or(node.place.as_ref());
         (is_moved && self.is_sent(node)).then(|| Departure {
             paths: Vec::from_iter(self.paths_at_home(file.former.iter().chain(&file.names))),
@@ -250,7 +249,7 @@ impl<'a> Survey<'a> {
                 .place
                 .as_ref()
                 .filter(|_| is_written || file.has_new_attributes)?;
-            let name = format!("{IN_TRANSIT}{}", ino_at_home(node)?);
+            let name = format!("{IN_TRANSIT}{}", node.ino_at_home()?);
             paths.insert(PathBuf::from(self.shelter(place)).join(name));
         }
         let extents = self.replica.read(id, 0..attr.size).ok();
@@ -297,7 +296,7 @@ fn marks(node: &Node, file: &Touched) -> Marks {
     Marks {
         kind: node.attr.kind,
         target: node.attr.target.clone(),
-        ino: ino_at_home(node).map(|ino| ino as u32),
+        ino: node.ino_at_home().map(|ino| ino as u32),
         mtimes: Vec::from_iter(BTreeSet::from_iter(mtimes)),
     }
 }

@@ -204,7 +204,7 @@ impl Replica {
         self.collect(id);
     }
 
-    fn acknowledge(&mut self, seq: Seq) {
+    pub(super) fn acknowledge(&mut self, seq: Seq) {
         let applied = seq.clamp(self.log.applied, self.log.sent);
         self.log.applied = applied;
         while let Some((_, change)) = self

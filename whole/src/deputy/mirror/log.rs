@@ -95,6 +95,9 @@ impl Mirror {
             // ESTALE: the replica has been told that the file is gone.
             let _ = self.renew(id);
         }
+        if self.is_durable {
+            self.persist(self.applying.changed.keys().copied().collect());
+        }
         let mut mounts = HashMap::default();
         for (id, epoch) in std::mem::take(&mut self.applying.changed) {
             if let Ok(status) = self.restat(id)

@@ -292,7 +292,7 @@ impl Mirror {
     }
 
     /// Compares all that the replica knows of these files, and of the entries of the directories among them.
-    fn relist(&mut self, mut ids: Vec<NodeId>) {
+    pub(super) fn relist(&mut self, mut ids: Vec<NodeId>) {
         ids.sort_unstable();
         for dir in ids {
             let known = self.listing(dir).map(|listing| {

@@ -19,7 +19,7 @@ use crate::host::files::Files;
 use crate::host::fuse::kernel::Located;
 use crate::host::questions::Questions;
 use crate::shared::record::{self, Record};
-use crate::shared::wire::Question;
+use crate::shared::wire::{Question, ToHome};
 use crate::shared::{by_proc, threads};
 
 /// Home keeps a lock that is not in use for one to two of these.
@@ -294,6 +294,43 @@ impl Locks {
         call.check()?;
         sys::vm::write(call.thread(), call.argument(2), &obstacle.to_bytes())?;
         Ok(Verdict::Done)
+    }
+
+    /// Has a new deputy take all locks that processes have. Home's processes have not been excluded meanwhile.
+    pub(crate) fn restore(self: &Arc<Self>) {
+        let mut raises = Vec::new();
+        let mut guard = lock(&self.table);
+        let Table { held, serial, .. } = &mut *guard;
+        for (&(node, family), held) in held.iter_mut().filter(|(_, it)| it.level > Level::Free) {
+            *serial += 1;
+            let raise = Lock {
+                family,
+                level: held.level,
+                serial: *serial,
+            };
+            if let Ok(Some(entry)) = (self.files).with(|it| it.replica.lock(node, raise, false)) {
+                held.open_questions += 1;
+                raises.push((entry, node, raise));
+            }
+        }
+        drop(guard);
+        for (entry, node, raise) in raises {
+            self.files.await_home(|_| entry);
+            let locks = Arc::clone(self);
+            self.questions
+                .ask(Question::Lock(node, raise), move |_, answer| {
+                    if locks
+                        .conclude((node, raise.family), raise.level, answer.err())
+                        .is_some()
+                    {
+                        let path = lock(&locks.files.state).replica.path(node);
+                        locks.files.home.send(&ToHome::Problems(vec![format!(
+                            "a program at home has taken the lock of {} while the job has had it",
+                            path.display()
+                        )]));
+                    }
+                });
+        }
     }
 
     /// Has home give up all locks that no process has. Call it before a job's end is reported.

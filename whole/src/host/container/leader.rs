@@ -2,7 +2,7 @@
 //! [console](crate::shared::console), and reports how the command ends.
 
 use std::fs::File;
-use std::io::{Seek, Write};
+use std::io::{Read, Seek, Write};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::UnixStream;
@@ -36,6 +36,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(2);
 pub(crate) enum Report {
     /// The job has this session.
     Leads(i32),
+    /// The command of a detached job has been executed.
+    Executed,
     /// mosexec has been killed. This process group is stopped, and is killed when the runtime has answered.
     Abandoned(i32),
     Ended(Result<Exit, String>),
@@ -143,15 +145,27 @@ impl Leader {
         };
         // Both sides make the group, so that it exists whichever runs first. EACCES: the command has been executed.
         let enter_group = |pid: i32| _ = setpgid(Pid::from_raw(pid), Pid::from_raw(0));
+        let exec = (spec.work == Work::Detach)
+            .then(std::io::pipe)
+            .transpose()?;
         let command = match process::fork().context("fork")? {
             Side::Parent(pid) => pid,
             Side::Child => {
                 enter_group(0);
                 pty.inspect(|pty| pty.give_to(getpgrp()));
-                process::exit_now(command::execute(spec, files, &saved))
+                let code = command::execute(spec, files, &saved);
+                // The leader is waiting for it.
+                let _ = exec.map(|(_, mut failure)| failure.write_all(&[0]));
+                process::exit_now(code)
             }
         };
         enter_group(command);
+        if let Some((mut failure, of_child)) = exec {
+            drop(of_child);
+            if failure.read(&mut [0])? == 0 {
+                local::send(socket, &Report::Executed, &[])?;
+            }
+        }
         std::env::set_current_dir("/")?;
         Ok(Leader {
             command,

@@ -67,16 +67,17 @@ impl Files {
         let now = self.with(|state| {
             if state.is_lost {
                 return Some((done, Err(libc::EIO)));
-            } else if state
-                .replica
-                .volume(id)
-                .is_ok_and(|volume| volume.is_in_memory)
+            } else if state.replica.is_alone()
+                || state
+                    .replica
+                    .volume(id)
+                    .is_ok_and(|volume| volume.is_in_memory)
                 || state.replica.promise_sync(id)
             {
                 return Some((done, Ok(())));
             }
             match state.replica.sync(id) {
-                Ok(seq) if seq > state.acknowledged => {
+                Ok(seq) if !state.is_past(seq) => {
                     self.want(state, seq);
                     state.syncs.push((seq, self.park(done)));
                     None
@@ -102,12 +103,25 @@ impl Files {
         done.into_iter().for_each(|(_, call)| call(self, Ok(())));
     }
 
-    /// Waits until home has applied the log up to the entry that `entry` returns.
+    /// Waits until home has applied the log up to the entry that `entry` returns, unless home is away.
     pub(crate) fn await_home(&self, entry: impl FnOnce(&mut Replica) -> Seq) {
-        let seq = self.with(|state| {
+        let seq = self.want_entry(entry);
+        drop(
+            self.state
+                .wait(&self.acknowledged, |state| state.is_past(seq)),
+        );
+    }
+
+    fn want_entry(&self, entry: impl FnOnce(&mut Replica) -> Seq) -> Seq {
+        self.with(|state| {
             let seq = entry(&mut state.replica);
             self.want(state, seq)
-        });
+        })
+    }
+
+    /// As [`await_home`](Self::await_home), but also for a home that is away: nothing else makes room here.
+    pub(super) fn await_relief(&self, entry: impl FnOnce(&mut Replica) -> Seq) {
+        let seq = self.want_entry(entry);
         drop(self.state.wait(&self.acknowledged, |state| {
             state.acknowledged >= seq || state.is_lost
         }));
@@ -116,7 +130,7 @@ impl Files {
     /// Waits until home has applied entry `seq`, or is lost. After the time `limit` it returns whether home has been
     /// heard instead.
     pub(crate) fn await_progress(&self, seq: Seq, limit: Duration) -> Option<bool> {
-        let is_over = |state: &State| state.acknowledged >= seq || state.is_lost;
+        let is_over = |state: &State| state.is_past(seq);
         let before = lock(&self.state).heard;
         let state = self.state.wait_within(&self.acknowledged, limit, is_over);
         (!is_over(&state)).then_some(state.heard > before)

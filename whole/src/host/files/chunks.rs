@@ -182,6 +182,15 @@ impl Chunks {
         }
     }
 
+    /// Asks a new deputy for all chunks that are under way.
+    pub(super) fn ask_again(&self, files: &Files) {
+        let mut fetches = lock(&self.fetches);
+        fetches.window = Requests::default();
+        for (chunk, fetch) in std::mem::take(&mut fetches.under_way) {
+            fetches.repeat(files, chunk, fetch);
+        }
+    }
+
     /// Returns the calls that wait. Later ones fail at once.
     pub(crate) fn lose_home(&self) -> Vec<Parked> {
         let mut fetches = lock(&self.fetches);
@@ -241,7 +250,7 @@ impl Fetches {
         &mut fetch.calls
     }
 
-    /// Asks for the bytes of a chunk that home has taken for known.
+    /// Asks again for the bytes of a chunk.
     fn repeat(&mut self, files: &Files, (node, index): ChunkId, mut fetch: Fetch) {
         let (is_awaited, has) = (fetch.is_awaited, Has::Nothing);
         files.home.send(&ToHome::Fetch {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use anyhow::ensure;
 use foldhash::{HashMap, HashSet};
 use protocol::{Kind, Sender};
 use replica::{Change, NodeId, Seq, Step};
@@ -19,11 +20,14 @@ use crate::shared::wire::{self, Batch, Progress, ToHome};
 /// An entry is sent after one to two of these.
 const TICK: Duration = Duration::from_millis(400);
 const BATCH_BYTES: u64 = 256 << 10;
+const AWAY: &str = "home has gone away";
 
 struct Upload {
     files: Arc<Files>,
     services: Arc<Services>,
     lane: Sender,
+    /// See [`State::returns`]. The thread ends when home goes away.
+    returns: u64,
     next_tick: Instant,
     /// The log's head at the last tick, and at the one before.
     young: Seq,
@@ -35,12 +39,17 @@ struct Upload {
     writers: HashMap<u64, PathBuf>,
 }
 
-pub(crate) fn start(services: &Arc<Services>, lane: Sender) -> io::Result<()> {
-    let keeper = Arc::clone(&services.keeper);
+/// Starts the thread. It calls `give_up` if the log cannot be sent.
+pub(crate) fn start(
+    services: &Arc<Services>,
+    lane: Sender,
+    give_up: impl FnOnce() + Send + 'static,
+) -> io::Result<()> {
     let upload = Upload {
         files: Arc::clone(&services.files),
         services: Arc::clone(services),
         lane,
+        returns: lock(&services.files.state).returns,
         next_tick: Instant::now(),
         young: 0,
         ripe: 0,
@@ -51,16 +60,21 @@ pub(crate) fn start(services: &Arc<Services>, lane: Sender) -> io::Result<()> {
     threads::spawn("upload", move || {
         let Err(error) = upload.run();
         tracing::debug!("send the changes of files home: {error:#}");
-        keeper.lose_home();
+        give_up();
     })
 }
 
 impl Upload {
+    fn is_over(&self, state: &State) -> bool {
+        state.replica.is_alone() || state.returns != self.returns
+    }
+
     fn run(mut self) -> anyhow::Result<std::convert::Infallible> {
         let files = Arc::clone(&self.files);
         loop {
             let is_awake = |state: &State| {
                 state.is_busy
+                    || self.is_over(state)
                     || state.replica.head() > state.replica.sent()
                     || self.progress != Progress::default()
             };
@@ -120,6 +134,7 @@ impl Upload {
     fn send(&mut self) -> anyhow::Result<()> {
         let files = Arc::clone(&self.files);
         let state = lock(&files.state);
+        ensure!(!self.is_over(&state), AWAY);
         let until = state.wanted.max(self.ripe);
         if until <= state.replica.sent() && !state.replica.has_unfinished() {
             return Ok(());
@@ -161,8 +176,9 @@ impl Upload {
     fn send_batch(&mut self, until: Seq, open: Option<&HashSet<u64>>) -> anyhow::Result<Seq> {
         // Only a running job has requests that a full link would delay.
         let mut state = self.files.state.wait(&self.files.upload_due, |state| {
-            state.window.has_room() || state.jobs == 0
+            state.window.has_room() || state.jobs == 0 || self.is_over(state)
         });
+        ensure!(!self.is_over(&state), AWAY);
         let before = state.replica.sent();
         // The kernel shows the id until it has asked for the attributes.
         let batch = state.replica.take(until, BATCH_BYTES, |id, ino| {

@@ -25,7 +25,7 @@ impl Files {
         mut call: impl FnMut(&mut Replica) -> Result<T, Refusal> + Send + 'static,
         done: impl FnOnce(Result<T, i32>) + Send + 'static,
     ) {
-        let answered = self.with(|state| match self.call_in(state, &mut call) {
+        let answered = self.with(|state| match self.call_to_end(state, &mut call) {
             Ok(value) => Some((done, Ok(value))),
             Err(Refusal::Errno(errno)) => Some((done, Err(errno))),
             Err(Refusal::Denied(_)) => Some((done, Err(libc::EACCES))),
@@ -42,6 +42,20 @@ impl Files {
         });
         if let Some((done, result)) = answered {
             done(result);
+        }
+    }
+
+    /// Repeats a `call` at once for whose change home cannot be asked.
+    fn call_to_end<T>(
+        &self,
+        state: &mut State,
+        mut call: impl FnMut(&mut Replica) -> Result<T, Refusal>,
+    ) -> Result<T, Refusal> {
+        loop {
+            match self.call_in(state, &mut call) {
+                Err(Refusal::Await(_)) if state.replica.is_alone() => {}
+                result => return result,
+            }
         }
     }
 
@@ -73,10 +87,11 @@ impl Files {
         let root = above.take_while(is_on_mount).last().unwrap_or(id);
         is_due &= state.replica.attr(root).is_ok_and(|attr| attr.nlink > 0);
         drop(state);
-        let space = move |replica: &mut Replica| match std::mem::take(&mut is_due) {
-            true => Err(Refusal::Miss(Request::Volume(root))),
-            false => replica.examine(id).and_then(|_| replica.space(id)),
-        };
+        let space =
+            move |replica: &mut Replica| match std::mem::take(&mut is_due) && !replica.is_alone() {
+                true => Err(Refusal::Miss(Request::Volume(root))),
+                false => replica.examine(id).and_then(|_| replica.space(id)),
+            };
         self.serve(space, done);
     }
 

@@ -75,7 +75,12 @@ impl Snapshot {
                 }
                 Ok(())
             };
-            match saved::write(draft, &self.salvage, &self.commands, copy) {
+            match saved::write(
+                |bytes, at| draft.write_all_at(bytes, at),
+                &self.salvage,
+                &self.commands,
+                copy,
+            ) {
                 Err(error) if is_full(&error) && may_move && !copied.is_empty() => {}
                 written => return written,
             }
@@ -109,7 +114,9 @@ impl Saver {
             .chars()
             .take(COMMAND_CHARACTERS_MAX)
             .collect();
-        self.add_commands(matches!(spec.work, Work::Command | Work::Task).then_some(command));
+        self.add_commands(
+            matches!(spec.work, Work::Command | Work::Task | Work::Detach).then_some(command),
+        );
     }
 
     /// Records the commands whose `saved` changes a job fetches.
@@ -144,10 +151,7 @@ impl Saver {
         let commands = lock(&self.commands).clone();
         let mut state = lock(&self.files.state);
         let salvage = state.replica.salvage(unmade, incomplete);
-        let ids = salvage.outcomes.iter().filter_map(|(_, spool)| *spool);
-        let spools = ids
-            .filter_map(|id| Some((id, Arc::clone(state.spools.get(&id)?))))
-            .collect();
+        let spools = state.spools_of(&salvage);
         Snapshot {
             salvage,
             commands,
@@ -300,7 +304,7 @@ impl Saver {
             }
         }
         let mut provisional = lock(&self.provisional);
-        if !lock(&self.files.state).is_lost {
+        if lock(&self.files.state).acknowledged >= after {
             provisional.take().into_iter().for_each(Saved::remove);
         }
     }

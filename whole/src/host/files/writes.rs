@@ -13,6 +13,8 @@ use crate::shared::clock;
 
 /// Most entries of the log in memory. Beyond them changes wait until half are at home.
 const UNSENT_ENTRIES_MAX: usize = 200_000;
+/// The same while home is away from a detached job.
+const ENTRIES_MAX_ALONE: usize = 10 * UNSENT_ENTRIES_MAX;
 
 /// Bytes that are written between two looks at the free room.
 const LOOK_EVERY_BYTES: u64 = 8 << 20;
@@ -21,8 +23,12 @@ impl Files {
     /// Slows the job down before its changes fill the memory or the disk. Call it before a change that writes so many
     /// `bytes`.
     pub(crate) fn make_room(&self, bytes: u64) {
-        if lock(&self.state).replica.unsent_entries() > UNSENT_ENTRIES_MAX {
-            self.await_home(|replica| replica.head().midpoint(replica.sent()));
+        let half = |replica: &mut Replica| replica.head().midpoint(replica.sent());
+        let entries = lock(&self.state).replica.unsent_entries();
+        if entries > ENTRIES_MAX_ALONE {
+            self.await_relief(half);
+        } else if entries > UNSENT_ENTRIES_MAX {
+            self.await_home(half);
         }
         let before = self.written_bytes.fetch_add(bytes, Relaxed);
         if before % LOOK_EVERY_BYTES + bytes >= LOOK_EVERY_BYTES && self.disk.is_short() {
@@ -33,7 +39,14 @@ impl Files {
     /// Waits until home has all changes, and frees their spools. Other writes wait until the result is dropped.
     pub(super) fn free_disk(&self) -> impl Sized {
         let alone = self.room.write();
-        self.await_home(Replica::settle_spools);
+        // A handover settles no spool, so home is asked again behind it.
+        loop {
+            let before = lock(&self.state).returns;
+            self.await_relief(Replica::settle_spools);
+            if lock(&self.state).returns == before {
+                break;
+            }
+        }
         self.retire_spools(false);
         alone
     }

@@ -98,6 +98,12 @@ impl Connections {
         lock(&self.streams).get(&id.carrier()).cloned()
     }
 
+    /// Ends all of them: their other ends are lost.
+    pub(in crate::host) fn abandon(&self) {
+        let streams = std::mem::take(&mut *lock(&self.streams));
+        streams.values().for_each(|stream| stream.abandon());
+    }
+
     /// Returns those that have not ended.
     pub(in crate::host) fn all(&self) -> Vec<Arc<Stream>> {
         let mut streams = lock(&self.streams);

@@ -156,6 +156,30 @@ fn bind_to_free_port(
 }
 
 impl Network {
+    /// Has a new deputy bind all twins. An address that is taken at home by now serves the container alone.
+    pub(in crate::host) fn restore_twins(&self) {
+        for (inode, bound) in &lock(&self.table).twins.bound {
+            let (twin, kind) = (Twin::Bound(*inode), bound.binding.kind);
+            if let Endpoint::File(node) = bound.binding.at {
+                let after = lock(&self.files.state).replica.creation_entry(node);
+                self.tell(Notice::ListenAtFile {
+                    twin,
+                    kind,
+                    node,
+                    after,
+                });
+                continue;
+            }
+            let listen = bound.is_listening.then_some(Question::Listen(twin));
+            for question in [Question::Bind(twin, bound.binding.clone())]
+                .into_iter()
+                .chain(listen)
+            {
+                self.questions.ask(question, |_, _| ());
+            }
+        }
+    }
+
     pub(super) fn bind(
         &self,
         call: &Call<'_>,

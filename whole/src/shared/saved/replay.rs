@@ -31,6 +31,8 @@ pub(crate) struct Replayed {
     /// A line for each file that home has changed meanwhile, and for each call that has failed.
     pub(crate) conflicts: Vec<String>,
     pub(crate) errors: Vec<String>,
+    /// Paths that home has given to other files, and where the job's files are instead.
+    pub(crate) diverted: Vec<(PathBuf, PathBuf)>,
 }
 
 struct Replay<'a> {
@@ -131,6 +133,7 @@ pub(crate) fn replay(source: &File, root: &Path, host: &str, told: &mut Replayed
             replay.attempt(&outcome.paths[0], |_| finish(&path, outcome));
         }
     }
+    replay.told.diverted.append(&mut replay.diverted);
 }
 
 impl Replay<'_> {

@@ -20,6 +20,8 @@ pub(crate) struct Shelf {
     directories: Vec<PathBuf>,
     /// Tells this user of this home from others. The names of their files begin with it.
     pub(crate) key: String,
+    /// The id of the detached job to which it is limited. The names of that job's files end with it.
+    job: Option<String>,
 }
 
 /// What a file of saved changes is for.
@@ -65,6 +67,15 @@ impl Shelf {
     pub(crate) fn new(setup: &RuntimeSetup, identity: [u8; 32]) -> Shelf {
         let home = setup.hosting.as_ref().map(|hosting| &hosting.home);
         let all = format!("{:?}", (identity, home, setup.user, setup.uid));
+        Shelf {
+            directories: Shelf::directories(setup),
+            key: blake3::hash(all.as_bytes()).to_hex()[..32].to_owned(),
+            job: setup.detached.as_ref().map(|job| format!("-{}", job.id)),
+        }
+    }
+
+    /// Returns the directories in which a runtime with this `setup` can keep what must last, the best first.
+    pub(crate) fn directories(setup: &RuntimeSetup) -> Vec<PathBuf> {
         let lasting = setup
             .storage
             .unsent
@@ -75,13 +86,8 @@ impl Shelf {
             .directory
             .clone()
             .or_else(node::cache::of_user);
-        Shelf {
-            directories: lasting
-                .into_iter()
-                .chain(cache.map(|cache| cache.join(UNSENT)))
-                .collect(),
-            key: blake3::hash(all.as_bytes()).to_hex()[..32].to_owned(),
-        }
+        let cache = cache.map(|cache| cache.join(UNSENT));
+        lasting.into_iter().chain(cache).collect()
     }
 
     /// Begins a file in each directory in turn.
@@ -102,9 +108,11 @@ impl Shelf {
     /// Gives a draft its name. Call it when that is on the disk.
     pub(crate) fn add(&self, Draft(draft): Draft, purpose: Purpose) -> io::Result<Saved> {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let mut path = draft
-            .path()
-            .with_file_name(format!("{}-{:020}", self.key, now.as_nanos()));
+        let job = self.job.as_deref().unwrap_or_default();
+        let mut path =
+            draft
+                .path()
+                .with_file_name(format!("{}-{:020}{job}", self.key, now.as_nanos()));
         if purpose == Purpose::Cleanup {
             path.set_extension(CLEANUP);
         }
@@ -112,6 +120,14 @@ impl Shelf {
             file: draft.persist(&path)?,
             path,
         })
+    }
+
+    fn has(&self, path: &Path) -> bool {
+        let stem = path.file_stem().unwrap_or_default().as_encoded_bytes();
+        match &self.job {
+            Some(job) => stem.ends_with(job.as_bytes()),
+            None => has_prefix(path, &self.key),
+        }
     }
 
     /// Returns the files that no job or container has taken, the oldest first.
@@ -135,7 +151,7 @@ impl Shelf {
                 .is_some_and(|extension| extension == CLEANUP);
             if has_prefix(&path, DRAFT) && is_abandoned(&path) {
                 Saved::open(path).into_iter().for_each(Saved::remove);
-            } else if has_prefix(&path, &self.key) && is_cleanup == (purpose == Purpose::Cleanup) {
+            } else if self.has(&path) && is_cleanup == (purpose == Purpose::Cleanup) {
                 own.extend(Saved::open(path));
             }
         }

@@ -1,0 +1,362 @@
+//! mosexec for a detached job: its start, `--attach`, and the process that gives it a new deputy after an outage.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::Ipv4Addr;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::process::Child;
+use std::time::{Duration, Instant, SystemTime};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use node::api::job::shown;
+use node::api::job_daemon::Held;
+use protocol::Secret;
+use protocol::messages::supervisor_setup::{Borrowed, Detached, RuntimeSetup};
+use protocol::transport::key_bytes::{random_bytes, to_hex};
+
+use super::inherit::Inheritance;
+use super::{Options, Wanted, hosts, report};
+use crate::shared::detached::{DetachedJob, Record};
+use crate::shared::job::{Inherited, NOT_WRITTEN, Source, Spec, Work};
+use crate::shared::requests::{Reply, Request, Started};
+use crate::shared::setup::Way;
+use crate::shared::untold::say;
+use crate::shared::{local, output, runtimes};
+
+/// How long a container without a process waits for the next step of `--attach`.
+const LINGER: Duration = Duration::from_secs(2);
+/// The pauses between two logins after an outage, and the time after which they end. Firewalls count connections.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_mins(5);
+const RECONNECTS_FOR: Duration = Duration::from_hours(7 * 24);
+const COMMAND_CHARACTERS_MAX: usize = 200;
+/// Most bytes that a runtime may log before its address.
+const LOG_BYTES_MAX: u64 = 64 << 10;
+
+/// A runtime that waits for its first deputy.
+struct Waiting {
+    /// It ends with this login, unless a deputy has come.
+    _login: Option<Held>,
+    child: Option<Child>,
+}
+
+/// Returns the `options` with which the deputy of a `job` is found or started.
+fn options_for(job: &DetachedJob, options: &Options) -> anyhow::Result<Options> {
+    Ok(Options {
+        wanted: match job.is_embedded {
+            true => Wanted::Embedded(job.host.parse()?),
+            false => Wanted::Ssh(vec![job.host.clone()]),
+        },
+        via: None,
+        borrowed: Borrowed {
+            network: job.has_host_network,
+            ..Borrowed::default()
+        },
+        detached: Some(job.clone()),
+        or_home: false,
+        ..options.clone()
+    })
+}
+
+/// Chooses the host, and has the runtime of the job with this `name` started there.
+fn start_runtime(options: &Options, name: &str) -> anyhow::Result<(DetachedJob, Waiting)> {
+    let usual = node::ssh_hosts::listed()?;
+    let hosts = match &options.wanted {
+        Wanted::Embedded(_) => &[][..],
+        Wanted::Ssh(hosts) => hosts,
+        Wanted::Named(host) if usual.contains(host) => std::slice::from_ref(host),
+        Wanted::Usual if !usual.is_empty() => &usual,
+        _ => bail!("--detach needs an ssh host: name one with --ssh HOST or in HOMENODE_SSH_HOSTS"),
+    };
+    let (host, way, login) = match options.wanted {
+        Wanted::Embedded(node) => (node.to_string(), Way::Embedded, None),
+        _ => {
+            let (held, status) = hosts::log_in(options, hosts)?;
+            let host = status.idlest_first().into_iter().next();
+            let host = host
+                .or_else(|| hosts.first().cloned())
+                .context("there is no host")?;
+            (host, Way::Ssh(held.name.clone()), Some(held))
+        }
+    };
+    let secret = Secret::random()?;
+    let mut runtime = Detached {
+        id: to_hex(&random_bytes()?)[..24].to_owned(),
+        secret: secret.to_hex(),
+        is_queued: options.via.is_some(),
+        address: None,
+    };
+    let setup = RuntimeSetup {
+        borrowed: options.borrowed.clone(),
+        detached: Some(runtime.clone()),
+        ..runtimes::setup((Ipv4Addr::LOCALHOST, 0).into(), &secret)
+    };
+    let of_host = |error| anyhow!("--whole on {host}: {error:#}");
+    let started =
+        runtimes::start((&way, &host), &options.programs, setup, false).map_err(of_host)?;
+    let mut last = "its runtime has ended: see `mosctl doctor`".to_owned();
+    let lines = BufReader::new(started.log.take(LOG_BYTES_MAX)).lines();
+    runtime.address = lines.map_while(Result::ok).find_map(|line| {
+        last = shown(line.trim());
+        serde_json::from_str(&line).ok()
+    });
+    ensure!(runtime.address.is_some(), of_host(anyhow!(last)));
+    let words = Vec::from_iter(options.command.iter().map(|word| word.to_string_lossy()));
+    let job = DetachedJob {
+        name: name.to_owned(),
+        host,
+        is_embedded: way == Way::Embedded,
+        has_host_network: options.borrowed.network,
+        runtime,
+        command: words
+            .join(" ")
+            .chars()
+            .take(COMMAND_CHARACTERS_MAX)
+            .collect(),
+        began_s: SystemTime::UNIX_EPOCH.elapsed()?.as_secs(),
+    };
+    Ok((
+        job,
+        Waiting {
+            _login: login,
+            child: started.child,
+        },
+    ))
+}
+
+/// Gives a `deputy` a job with this `spec`, whose streams lead to `files`. Returns the job's start, and its status or
+/// why it has none. `None`: the deputy or its host is lost.
+fn run(
+    deputy: &UnixStream,
+    spec: Spec,
+    files: Option<OwnedFd>,
+    mut hear: impl FnMut(&Reply),
+) -> Option<(Started, Result<i32, String>)> {
+    let (_console, of_deputy) = UnixStream::pair().ok()?;
+    let request = Request::Run {
+        spec: Box::new(spec),
+        linger: Some(LINGER),
+        jobs_max: u32::MAX,
+    };
+    let streams = Vec::from_iter(
+        [of_deputy.as_fd()]
+            .into_iter()
+            .chain(files.as_ref().map(AsFd::as_fd)),
+    );
+    local::send(deputy, &request, &streams).ok()?;
+    drop((of_deputy, files));
+    let mut started = None;
+    loop {
+        match local::receive(deputy).ok()?.0 {
+            Reply::Started(first) => started = Some(first),
+            Reply::Ended(outcome) => return Some((started?, Ok(outcome.exit.status))),
+            Reply::Failed(why) => return Some((started?, Err(why))),
+            Reply::Lost(_) => return None,
+            news => hear(&news),
+        }
+    }
+}
+
+/// Starts the command as the detached job with this `name`. Returns 0 when it runs, or else ends as it has.
+///
+/// # Errors
+/// Why the command has not been started, and what to do.
+pub fn detach(options: &Options, name: &str) -> anyhow::Result<i32> {
+    let mut spec = Inheritance::take(options, None)?.spec;
+    spec.files
+        .retain(|file| matches!(file.source, Source::Path { .. }));
+    (spec.files.iter_mut()).for_each(|file| file.numbers.retain(|number| ![1, 2].contains(number)));
+    if !spec.files.iter().any(|file| file.numbers.contains(&0)) {
+        let source = Source::Path {
+            path: "/dev/null".into(),
+            flags: libc::O_RDONLY,
+            offset: 0,
+        };
+        spec.files.push(Inherited {
+            numbers: vec![0],
+            source,
+        });
+    }
+    (spec.work, spec.terminal) = (Work::Detach, None);
+    let record = Record::reserve(name)?;
+    let (job, waiting) = start_runtime(options, name).inspect_err(|_| record.remove())?;
+    let own = options_for(&job, options)?;
+    let connected = record
+        .write(&job)
+        .and_then(|()| hosts::connect(&own, &spec));
+    let (deputy, _) = connected.inspect_err(|_| {
+        record.remove();
+        // It has ended, or does at this signal.
+        let pid = waiting.child.as_ref().map(|child| child.id().cast_signed());
+        let _ = pid.map(|pid| sys::signal_sets::kill(pid, libc::SIGTERM));
+    })?;
+    let host = &job.host;
+    let (started, status) = run(&deputy, spec, None, |_| ()).with_context(|| {
+        format!("{host} was lost at the job's start: `mosexec --whole --attach {name}` shows what has become of it")
+    })?;
+    match status {
+        Ok(0) => report::start(options, &started),
+        Ok(_) => return attach(options, name, false),
+        Err(why) => {
+            forget(&own, &record);
+            record.remove();
+            bail!("--whole on {host}: {why}")
+        }
+    }
+    if started.ends_at_logout
+        && !options
+            .via
+            .as_ref()
+            .is_some_and(|via| via.contains("systemd-run"))
+    {
+        say(&[format!(
+            "systemd on {host} kills this job when the connection ends (KillUserProcesses): run `loginctl enable-linger` \
+             there, and start the job again with --via 'systemd-run --user --scope'"
+        )]);
+    }
+    if !options.is_quiet {
+        say(&[format!(
+            "{name} runs on {host}: `mosexec --whole --attach {name}` shows its output, and --cancel ends it"
+        )]);
+    }
+    Ok(0)
+}
+
+fn standard_error() -> Option<OwnedFd> {
+    std::io::stderr().as_fd().try_clone_to_owned().ok()
+}
+
+/// Has the host remove the job's output, and then removes its `record`.
+fn forget(options: &Options, record: &Record) -> Option<()> {
+    let spec = Spec::of(Work::Forget);
+    let (deputy, _) = hosts::connect(options, &spec).ok()?;
+    let (started, removed) = run(&deputy, spec, standard_error(), |_| ())?;
+    report::start(options, &started);
+    removed
+        .inspect_err(|why| say(std::slice::from_ref(why)))
+        .ok()?;
+    record.remove();
+    Some(())
+}
+
+/// Connects to the job's deputy, and tries again for as long as there is a `record`.
+fn connect_again(options: &Options, record: &Record) -> anyhow::Result<UnixStream> {
+    // A host that has refused the user is not asked at each attempt.
+    let options = Options {
+        or_home: true,
+        ..options.clone()
+    };
+    let (since, mut pause) = (Instant::now(), PAUSE_MIN);
+    loop {
+        std::thread::sleep(pause);
+        record
+            .job()
+            .context("another mosexec has collected the job")?;
+        match hosts::connect(&options, &Spec::of(Work::Forget)) {
+            Err(_) if since.elapsed() < RECONNECTS_FOR => pause = PAUSE_MAX.min(2 * pause),
+            connected => return Ok(connected?.0),
+        }
+    }
+}
+
+/// Gives the job with this `name` a new deputy, unless another process does. Homenode has its `programs` there.
+///
+/// # Errors
+/// The job is gone, or out of reach.
+pub fn reconnect(name: &str, programs: PathBuf) -> anyhow::Result<()> {
+    // It only names this process for tools.
+    let _ = nix::sys::prctl::set_name(c"homenode-redial");
+    let record = Record::open(name)?;
+    let options = Options {
+        programs,
+        ..Options::of(Work::Forget, Vec::new())
+    };
+    connect_again(&options_for(&record.job()?, &options)?, &record).map(drop)
+}
+
+/// Shows the output of a job from `offset` on, through its `deputy`. Returns the job's status. `None`: the deputy or its
+/// host is lost.
+fn follow(
+    options: &Options,
+    deputy: &UnixStream,
+    offset: &mut u64,
+    cancels: bool,
+) -> anyhow::Result<Option<i32>> {
+    let outputs = [std::io::stdout().as_fd(), std::io::stderr().as_fd()]
+        .map(|fd| fd.try_clone_to_owned().map(File::from));
+    let show = |descriptor: u8, bytes: &[u8]| match &outputs[usize::from(descriptor != 1)] {
+        Ok(file) => (&*file).write_all(bytes),
+        Err(_) => Ok(()),
+    };
+    let (reader, writer) = std::io::pipe().context("make a pipe")?;
+    let spec = Spec::of(Work::Attach {
+        offset: *offset,
+        cancels,
+    });
+    let hear = |news: &Reply| match news {
+        Reply::Approval(line) => say(std::slice::from_ref(line)),
+        Reply::Silent(..) if !options.is_quiet => {
+            say(&["the host is silent: the job goes on there".to_owned()])
+        }
+        _ => {}
+    };
+    let (ended, shown) = std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| run(deputy, spec, Some(writer.into()), hear));
+        // The deputy may have been killed, or is told so.
+        let shown = output::replay(reader, offset, show)
+            .inspect_err(|_| _ = deputy.shutdown(std::net::Shutdown::Both));
+        (waiting.join().ok().flatten(), shown)
+    });
+    shown.context("write the job's output")?;
+    ended
+        .map(|(_, status)| status.map_err(anyhow::Error::msg))
+        .transpose()
+}
+
+/// Shows the output of the detached job with this `name` until its end, which `cancels` brings about. Returns its exit
+/// code when its files are at home, or dies of its signal. A signal for this process leaves the job alone.
+///
+/// # Errors
+/// Why the job cannot be reached, and what to do.
+pub fn attach(options: &Options, name: &str, cancels: bool) -> anyhow::Result<i32> {
+    sys::process::default_action(libc::SIGPIPE);
+    let record = Record::open(name)?;
+    let options = &options_for(&record.job()?, options)?;
+    let advice = format!(
+        "if the job is gone for good, remove {}",
+        Record::directory(name)?.display()
+    );
+    let connected = hosts::connect(options, &Spec::of(Work::Forget));
+    let (mut deputy, _) = connected.map_err(|error| anyhow!("{error:#}\nmosexec: {advice}"))?;
+    let (mut offset, mut fetched) = (0, None);
+    let status = loop {
+        if fetched.is_none() && hosts::ask(&deputy).is_some_and(|(_, used)| used.has_saved) {
+            let ended = run(&deputy, Spec::of(Work::Fetch), standard_error(), |_| ());
+            fetched = ended.map(|(_, status)| status == Ok(0));
+        } else if let Some(status) = follow(options, &deputy, &mut offset, cancels)? {
+            break status;
+        } else if !options.is_quiet {
+            say(&[
+                "the connection with the job is lost: it goes on, and mosexec connects again"
+                    .to_owned(),
+            ]);
+        }
+        deputy = match hosts::connect(options, &Spec::of(Work::Forget)) {
+            Ok((deputy, _)) => deputy,
+            Err(_) => connect_again(options, &record)?,
+        };
+    };
+    let mut problems = record.problems();
+    problems.dedup();
+    say(&problems);
+    forget(options, &record);
+    if libc::WIFSIGNALED(status) {
+        super::signals::Signals::catch()?.die_of(libc::WTERMSIG(status));
+    }
+    Ok(match libc::WEXITSTATUS(status) {
+        0 if !problems.is_empty() || fetched == Some(false) => NOT_WRITTEN,
+        code => code,
+    })
+}
