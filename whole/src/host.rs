@@ -228,7 +228,7 @@ fn serve(
         .processes
         .get_or_init(|| Arc::clone(&processes));
     let services = Arc::new(Services {
-        opens: Opens::new(&files, &processes),
+        opens: Opens::new(&files, &processes, detached.is_some()),
         siblings: (detached
             .is_none()
             .then(|| Siblings::join(&files, &keeper, &saver)))

@@ -19,6 +19,7 @@ pub struct Expected {
     pub mount: u64,
     /// `None`: home has not confirmed its creation.
     pub ino: Option<u64>,
+    pub nlink: u32,
     pub size: u64,
     pub mtime: Time,
     pub history: History,

@@ -3,6 +3,7 @@
 
 mod bad_link;
 mod configurations;
+mod detached;
 mod housekeeping;
 mod lingering;
 mod lists;

@@ -5,11 +5,11 @@ use super::{NOTHING_LEFT, run};
 /// `away` kills all of Homenode at home. `step` lets the job pass its next `pause`, which needs no file.
 const TOOLS: &str = r#"A='mosexec --whole --attach'
 away() {
-    pkill -9 -x homenode-whole; await '! pgrep -x "homenode-(whole|guard)" > /dev/null'
+    pkill -9 -x homenode-whole; await '! pgrep homenode-[wg] > /dev/null'
     await '[ $(pgrep -c homenode-runtim) = 1 ]'
 }
-step() { await 'pgrep -r T -f "^(ba)?sh -c|python3 -c" > /dev/null'; pkill -CONT -r T -f '^(ba)?sh -c|python3 -c'; }
-paused() { await 'pgrep -r T -f "^(ba)?sh -c|python3 -c" > /dev/null'; }
+paused() { await 'pgrep -r T . > /dev/null'; }
+step() { paused; pkill -CONT -r T .; }
 state() { mosps --detached | awk 'NR > 1 { print $1, $3, $4 ~ /:/ ? "" : $4 }' | xargs; }
 "#;
 
@@ -61,7 +61,7 @@ fn without_home_a_job_syncs_locks_and_listens_and_waits_only_for_a_file() {
 import fcntl, os, signal, socket, sys
 pause = lambda: os.kill(os.getpid(), signal.SIGSTOP)
 log = open('log', 'a', buffering=1); print('before', file=log); os.fsync(log.fileno()); os.listdir('old'); open('edited').read()
-'name'.encode('idna'); pause()
+[open(line.split()[-1], 'rb').read() for line in open('/proc/self/maps') if ' /' in line]; 'name'.encode('idna'); pause()
 print('away', file=log); os.fsync(log.fileno()); os.rename('old', 'new'); os.remove('gone'); os.statvfs('.')
 os.close(os.open('job.lock', os.O_CREAT | os.O_EXCL)); fcntl.flock(log, fcntl.LOCK_EX); os.posix_fallocate(os.open('big', os.O_CREAT | os.O_RDWR), 0, 99)
 tcp = socket.create_server(('127.0.0.1', 8123)); unix = socket.socket(socket.AF_UNIX); unix.bind('socket'); unix.listen()
@@ -69,7 +69,7 @@ print(socket.socket().connect_ex(('127.0.0.1', 9))); pause()
 print(len(open('/tmp/far$$', 'rb').read()), open('edited').read(), flush=True)
 for listener in tcp, unix: listener.accept()[0].sendall(b'served\n')
 print('after', file=log); os.remove('job.lock')"
-        paused; away; state; echo second > edited; step; sleep 0.1; paused; step; cat log
+        paused; away; state; echo second > edited; step; paused; step; cat log
         $A train > out & await 'grep -qs second out'; cat log new/kept; stat -c %s big; ls -d job.lock old gone 2> /dev/null
         await '! flock -n log true'; await 'cat 2> /dev/null < /dev/tcp/127.0.0.1/8123'
         python3 -c "import socket; s = socket.socket(socket.AF_UNIX); s.connect('socket'); print(s.recv(9))"
@@ -95,7 +95,7 @@ fn an_attach_that_is_cut_short_leaves_the_job_and_one_that_loses_its_deputy_goes
     let said = output(
         r#"$W -q --detach train bash -c 'for i in 1 2 3; do seq ${i}000000 ${i}999999; kill -STOP $$; done'
         $A train | head -n 1; set -m; $A train > first & await 'test -s first'; kill -INT $!; set +m; wait 2> /dev/null
-        $A train -q > out & step; await 'grep -qs 2000000 out'; pkill -9 -x homenode-whole; paused; step; sleep 0.1; step
+        $A train -q > out & step; await 'grep -qs 2000000 out'; pkill -9 -x homenode-whole; paused; step; step
         wait $!; echo $?; seq 1000000 3999999 | cmp - out"#,
     );
     assert_eq!(said, "1000000\n0\n");
@@ -115,7 +115,7 @@ fn a_lost_relay_is_replaced_without_the_user() {
 fn what_both_sides_have_written_meanwhile_is_kept_apart() {
     let said = output(
         r#"echo old > both; $W -q --detach train bash -c 'read < both; exec 3<> both; kill -STOP $$; echo job >&3; kill -STOP $$; echo more >&3'
-        paused; away; echo home > both; step; sleep 0.1; paused; $A train 2> said & await 'test -e both.conflict-2-1'
+        paused; away; echo home > both; step; paused; $A train 2> said & await 'test -e both.conflict-2-1'
         await 'mosps | grep -q "^ *[0-9].*bash -c"'; step; wait $!; echo $?; cat both*; sed "s|$PWD/||g" said"#,
     );
     assert_eq!(

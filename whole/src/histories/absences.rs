@@ -45,10 +45,9 @@ fn a_job_that_loses_its_deputies_leaves_all_as_on_one_machine() {
         pair.start_job();
         for _ in 0..120 {
             let call = Call::random(&mut random);
-            history.push(format!("job: {call:?}"));
-            let native = call.make(plain.path());
-            assert_eq!(pair.call(&call), native, "{history:#?}");
-            history.extend(native.is_err().then(|| "  fails".to_owned()));
+            let (result, native) = (pair.call(&call), call.make(plain.path()));
+            history.extend((result.is_ok() || native.is_ok()).then(|| format!("job: {call:?}")));
+            assert_eq!(result, native, "{:?} after {history:#?}", pair.problems);
             history.extend(pair.step(&mut random));
             history.extend(disturb(&mut pair, &mut random));
             assert_eq!(pair.problems, [""; 0], "{history:#?}");

@@ -70,19 +70,26 @@ impl Replica {
     pub fn hand_over(&mut self, incomplete: &[NodeId]) -> Option<Handover> {
         let reached = self.write_off();
         let salvage = self.salvage(Unmade::Interim, incomplete);
+        let salvaged = self.salvaged();
+        for id in &salvaged {
+            // The replay gives the file another version.
+            let edits = self.nodes.get_mut(id).and_then(|node| node.edits.as_mut());
+            edits.into_iter().for_each(|edits| edits.settled = None);
+        }
+        let expected = |id| self.expected(id, salvaged.contains(&id));
         let (mut items, mut open) = (Vec::new(), VecDeque::from([NodeId::ROOT]));
         let mut entered = HashSet::default();
         while let Some(dir) = open.pop_front() {
             let directory = self.directory(dir).ok().filter(|_| entered.insert(dir));
             for (name, id) in directory.iter().flat_map(|directory| directory.known()) {
                 let name = name.clone();
-                items.push((Place { dir, name }, id.and_then(|id| self.expected(id))));
+                items.push((Place { dir, name }, id.and_then(expected)));
                 open.extend(id.filter(|id| self.directory(*id).is_ok()));
             }
         }
         let of_home = self.nodes.keys().filter(|id| **id < NodeId::FIRST_OF_HOST);
         let inventory = Inventory {
-            root: self.expected(NodeId::ROOT)?,
+            root: expected(NodeId::ROOT)?,
             items,
             last_node: *of_home.max()?,
         };
@@ -93,14 +100,11 @@ impl Replica {
         })
     }
 
-    fn expected(&self, id: NodeId) -> Option<Expected> {
+    fn expected(&self, id: NodeId, is_salvaged: bool) -> Option<Expected> {
         let node = self.nodes.get(&id)?;
         let (attr, edits) = (&node.attr, node.edits.as_deref());
-        let is_salvaged = node.is_pending(self.log.applied)
-            || self.unfinished.contains(&id)
-            || self.has_failed(id);
         let is_changed = node.changed > 0 || edits.is_some_and(|edits| edits.settled.is_some());
-        let settled = edits.and_then(|edits| edits.settled.filter(|_| !is_salvaged));
+        let settled = edits.and_then(|edits| edits.settled);
         Some(Expected {
             node: id,
             epoch: node.epoch,
@@ -108,6 +112,7 @@ impl Replica {
             mode: attr.mode,
             mount: attr.mount,
             ino: node.ino_at_home(),
+            nlink: attr.nlink,
             size: settled.map_or(attr.size, |version| version.size),
             mtime: settled.map_or(attr.mtime, |version| version.mtime),
             history: match () {

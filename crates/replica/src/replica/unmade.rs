@@ -76,6 +76,11 @@ impl Replica {
         salvage
     }
 
+    /// Returns the files of a salvage of all unconfirmed changes.
+    pub(super) fn salvaged(&self) -> foldhash::HashSet<NodeId> {
+        Survey::of(self, |_| true).files.into_keys().collect()
+    }
+
     fn note_saved(&mut self) {
         for node in self.nodes.values_mut() {
             let mtime = node.attr.mtime;

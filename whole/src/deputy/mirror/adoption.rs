@@ -45,10 +45,12 @@ fn is_same(expected: &Expected, status: &Status) -> bool {
             || is_alike(expected, status.stamp))
 }
 
-fn is_unchanged(expected: &Expected, stamp: Stamp) -> bool {
+fn is_unchanged(expected: &Expected, status: &Status) -> bool {
+    let stamp = status.stamp;
     match expected.history {
         History::Home(ctime, _) => is_alike(expected, stamp) && stamp.ctime == ctime,
-        _ => is_alike(expected, stamp) || expected.kind == Kind::Socket,
+        _ if expected.kind == Kind::Socket => true,
+        _ => is_alike(expected, stamp) && status.nlink == expected.nlink,
     }
 }
 
@@ -83,6 +85,7 @@ impl Mirror {
                 .and_then(|name| Name::new(name.as_encoded_bytes()))
             {
                 differing.push(place.clone());
+                (self.conflicts.differing).extend(expected.map(|expected| expected.node));
                 place.name = name;
                 differing.push(place.clone());
             }
@@ -142,12 +145,11 @@ impl Mirror {
             return;
         };
         (known.epoch, known.mode) = (expected.epoch, expected.mode);
-        if !is_unchanged(expected, status.stamp) {
-            known.stamp = Stamp {
-                size: expected.size,
-                mtime: expected.mtime,
-                ctime: Time::default(),
-            };
+        if !is_unchanged(expected, status) {
+            known.stamp.ctime = Time::default();
+        }
+        if !is_alike(expected, status.stamp) && expected.kind != Kind::Socket {
+            (known.stamp.size, known.stamp.mtime) = (expected.size, expected.mtime);
         }
         (known.listing.iter_mut()).for_each(|listing| listing.is_complete = expected.is_complete);
         if expected.is_used || expected.kind == Kind::Directory {

@@ -7,6 +7,7 @@ use std::time::Instant;
 use sys::thread::lock;
 
 use super::Files;
+use super::prefetch::Hint;
 use crate::host::processes::{OpenFiles, Processes};
 use crate::shared::wire::ToHome;
 
@@ -21,11 +22,13 @@ pub(crate) struct Opens {
     /// When the next search of descriptors is due, and that of mappings, too.
     next_quick: Mutex<Instant>,
     next_full: Mutex<Instant>,
+    is_detached: bool,
 }
 
 impl Opens {
-    pub(crate) fn new(files: &Arc<Files>, processes: &Arc<Processes>) -> Opens {
+    pub(crate) fn new(files: &Arc<Files>, processes: &Arc<Processes>, is_detached: bool) -> Opens {
         Opens {
+            is_detached,
             files: Arc::clone(files),
             processes: Arc::clone(processes),
             next_quick: Mutex::new(Instant::now()),
@@ -69,7 +72,16 @@ impl Opens {
             open.and_then(|open| state.replica.note_open(&open.all, open.is_complete))
         {
             open.truncate(IDS_MAX);
+            let hinted = if self.is_detached {
+                open.clone()
+            } else {
+                Vec::new()
+            };
             self.files.home.send(&ToHome::Open(open));
+            drop(state);
+            hinted
+                .into_iter()
+                .for_each(|id| self.files.chunks.hint(Hint::Open(id)));
         }
     }
 }

@@ -1,10 +1,12 @@
 //! The thread that fetches what the [predictor] expects jobs to read, as far as the link has room.
 
+use std::collections::VecDeque;
 use std::hash::BuildHasher;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+use foldhash::HashSet;
 use foldhash::fast::FixedState;
 use predictor::{Entry, File, Id, Place, Predictor, Tree};
 use replica::{Kind, NodeId, Refusal, Replica, Request};
@@ -30,6 +32,8 @@ pub(crate) enum Hint {
     Likely(NodeId, Vec<Range<u64>>),
     /// Home has answered the predictor's request for a listing.
     Listed(NodeId),
+    /// A detached job has this file open or mapped. It gets all of a program or library, so that it can do without home.
+    Open(NodeId),
 }
 
 /// The replica as the predictor reads it. No search holds its lock.
@@ -42,8 +46,11 @@ pub(crate) fn start(files: &Arc<Files>) -> io::Result<()> {
 
 fn run(files: &Arc<Files>) {
     let (mut predictor, mut tree) = (Predictor::default(), Replicated(files));
+    // The chunks of those programs, which come when nothing else is expected.
+    let mut rests = VecDeque::<(NodeId, Range<u64>)>::new();
+    let mut completed = HashSet::default();
     loop {
-        let has_work = predictor.has_work();
+        let has_work = predictor.has_work() || !rests.is_empty();
         let is_due = |fetches: &Fetches| {
             !fetches.hints.is_empty() || has_work && fetches.window.has_room_for_many()
         };
@@ -67,6 +74,11 @@ fn run(files: &Arc<Files>) {
                     }
                 }
                 Hint::Listed(dir) => predictor.note_listed(Id(dir.0)),
+                Hint::Open(id) => {
+                    let program = program(&lock(&files.state).replica, id);
+                    let new = program.filter(|file| completed.insert(file.version));
+                    rests.extend(new.map(|file| (id, 0..file.size.div_ceil(replica::CHUNK_BYTES))));
+                }
             }
         }
         let goes_on =
@@ -75,6 +87,14 @@ fn run(files: &Arc<Files>) {
             && let Some((id, index)) = predictor.take(&mut tree)
         {
             fetch(files, (NodeId(id.0), index));
+        }
+        while goes_on(&lock(&files.chunks.fetches))
+            && let Some((id, rest)) = rests.front_mut()
+        {
+            match rest.next() {
+                Some(index) => fetch(files, (*id, index)),
+                None => _ = rests.pop_front(),
+            }
         }
         files.home.flush();
     }
@@ -90,6 +110,13 @@ fn fetch(files: &Files, chunk: ChunkId) {
         let own = Own::of(files, chunk, &version);
         lock(&files.chunks.fetches).begin(files, chunk, &version, own, false);
     }
+}
+
+/// Describes a file if it is a program or a library.
+fn program(replica: &Replica, id: NodeId) -> Option<File> {
+    let name = replica.place(id)?.name.as_os_str().to_string_lossy();
+    let is_library = name.ends_with(".so") || name.contains(".so.");
+    describe(replica, id).filter(|file| file.may_be_guessed && (file.is_executable || is_library))
 }
 
 fn describe(replica: &Replica, id: NodeId) -> Option<File> {
