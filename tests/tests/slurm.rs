@@ -383,7 +383,7 @@ fn a_detached_job_keeps_its_node_without_home_and_gives_it_back_at_its_end() {
     let Some(slurm) = Slurm::start() else { return };
     let script = r#"export HOME=$PWD HOMENODE_SSH='sh -c "exec sh" --'
         await() { until eval "$1"; do sleep 0.05; done; }
-        job() { mosexec -q --whole --ssh login --via 'srun -w n2 --mem=700' --there lent=data --detach "$@" 2> /dev/null; }
+        job() { mosexec -q --whole --ssh login --via 'srun -w n2 --mem=700' --there lent=data --detach "$@" || exit; }
         away() { pkill -9 homenode-whole; await '! pgrep homenode- > /dev/null'; }
         wait_for='echo * > /dev/null; /bin/sleep 0; echo begun > lent/$0; until [ -e lent/go ]; do /bin/sleep 0.1; done'
         mkdir data; job first sh -c "$wait_for; echo made > file; echo done" first; await '[ -e data/first ]'

@@ -31,7 +31,7 @@ use std::process::Command;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow};
 use confine::grants::Index;
 use nix::poll::PollFlags;
 use nix::sys::eventfd::{EfdFlags, EventFd};
@@ -41,7 +41,7 @@ use sys::limits;
 use sys::thread::lock;
 
 use crate::deputy::mirror::Mirror;
-use crate::shared::detached::Record;
+use crate::shared::detached::{CUT_SHORT, Record};
 use crate::shared::journal::Journal;
 use crate::shared::outbox::Outbox;
 use crate::shared::setup::{Intent, RECONNECTOR, Setup, Way};
@@ -53,6 +53,8 @@ use state::{Job, State};
 
 /// How long it waits for its first job.
 const FIRST_LINGER: Duration = Duration::from_secs(5);
+/// How soon it notices the end of a runtime that is not ready yet.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 struct Deputy {
     setup: Setup,
@@ -163,18 +165,24 @@ pub fn serve() -> anyhow::Result<()> {
         changed: Condvar::new(),
     });
     deputy.host.send(&ToHost::Welcome(Box::new(welcome)));
-    if let Some((record, lane)) = record.as_ref().zip(launched.runtime.lanes.first()) {
-        takeover::take_over(&deputy, record, (&mut receiver, lane.clone()))?;
-    }
+    let is_taken_over = match record.as_ref().zip(launched.runtime.lanes.first()) {
+        Some((record, lane)) => {
+            takeover::take_over(&deputy, record, (&mut receiver, lane.clone()))?
+        }
+        None => false,
+    };
     deputy.with_mirror(|mirror| mirror.list_along("/".as_ref()));
     deputy.start("from-host", |deputy| deputy.lose(deputy.listen(receiver)))?;
     let mut runtime = launched.runtime;
     let log = runtime.await_lane(wire::LOG_LANE)?;
     log.0.count_in(Arc::clone(&deputy.traffic));
     deputy.start("from-log", |deputy| log_receiver::apply_log(deputy, log))?;
-    if let Some(why) = &deputy.wait(|state| state.ready.is_some()).lost {
-        bail!("{}", runtime.last_words().as_ref().unwrap_or(why));
-    }
+    deputy
+        .await_ready(&runtime)
+        .map_err(|why| match is_taken_over {
+            true => anyhow!("{CUT_SHORT}: {why}"),
+            false => anyhow!(why),
+        })?;
     sys::process::discard(2..3)?;
     let await_end = runtime.take_end();
     deputy.start("runtime", |deputy| {
@@ -293,6 +301,26 @@ impl Deputy {
         threads::wait_within(&self.changed, &self.state, limit, |state| {
             state.lost.is_some() || is_ready(state)
         })
+    }
+
+    /// Waits until the container takes jobs. An error says why it never will.
+    fn await_ready(&self, runtime: &launch::Runtime) -> Result<(), String> {
+        loop {
+            let state = self.wait_within(LOOK_EVERY, |state| state.ready.is_some());
+            let (lost, is_ready) = (state.lost.clone(), state.ready.is_some());
+            drop(state);
+            if let Some(why) = lost {
+                return Err(runtime
+                    .last_words(launch::WORDS_WITHIN)
+                    .flatten()
+                    .unwrap_or(why));
+            } else if is_ready {
+                return Ok(());
+            } else if let Some(words) = runtime.last_words(Duration::ZERO) {
+                // Its exit may have reset the lanes, which would then wait for new connections.
+                return Err(words.unwrap_or_else(|| "its runtime has ended".to_owned()));
+            }
+        }
     }
 
     /// Calls `act`, and sends the updates that it has caused.

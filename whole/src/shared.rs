@@ -9,6 +9,7 @@
 //! | | `record` | record locks |
 //! | | `entries` | kinds of files, and the names of conflicts |
 //! | | `view` | a process's view of the file systems |
+//! | | `interfaces` | this machine's network addresses |
 //! | | `interpreters` | the rules of binfmt_misc |
 //! | jobs | `console` | signals and the terminal, between mosexec and the leader |
 //! | | `pty` | a pseudoterminal that stands for a distant one |
@@ -35,6 +36,7 @@ pub(crate) mod detached;
 pub(crate) mod encoding;
 pub(crate) mod entries;
 pub(crate) mod flow;
+pub(crate) mod interfaces;
 pub(crate) mod interpreters;
 pub(crate) mod job;
 pub(crate) mod journal;

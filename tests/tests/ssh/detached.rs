@@ -81,6 +81,8 @@ fn a_job_in_an_allocation_outlives_a_reboot_of_home() {
     advance(&site, 3);
     let said = Said::at_end_of(attached);
     assert_eq!(said.stdout, RESULT, "{said:?}");
+    // The daemon of the login before the reboot would wait for two hours.
+    site.sh(2, "pkill -f 'mosd --ssh-job [h]ost'");
     assert_collected(&site);
     assert_eq!(site.sh(2, "wc -l < /run/user/allocations"), "1\n");
 }
@@ -104,8 +106,8 @@ fn a_job_gets_all_of_its_programs_while_home_is_there() {
     let Some(site) = Site::of(1) else { return };
     site.sh(
         1,
-        "{ cat /bin/busybox; head -c 9000000 /dev/urandom; echo the-end; } > busybox; chmod +x busybox
-        XDG_STATE_HOME=$PWD/state mosexec --whole --ssh h2 --detach train ./busybox sh -c 'kill -STOP $$; md5sum busybox'",
+        "{ cat /bin/busybox; head -c 9000000 /dev/urandom; echo the-end; head -c 999999 /dev/urandom; } > busybox; chmod +x busybox
+        XDG_STATE_HOME=$PWD/state mosexec --whole --ssh h2 --detach train ./busybox sh -c 'kill -STOP $$; head -c 9000000 busybox | md5sum'",
     );
     site.sh(
         2,
@@ -114,6 +116,9 @@ fn a_job_gets_all_of_its_programs_while_home_is_there() {
     site.sh(1, "pkill -9 homenode-whole");
     site.sh(2, "pkill -CONT busybox");
     site.await_nothing_left(&[1, 2]);
-    site.sh(1, &format!("{ATTACH} | md5sum --check"));
+    site.sh(
+        1,
+        &format!("{ATTACH} | cmp - <(head -c 9000000 busybox | md5sum)"),
+    );
     assert_collected(&site);
 }

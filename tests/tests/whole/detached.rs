@@ -139,3 +139,16 @@ fn a_job_is_cancelled_and_one_whose_runtime_is_killed_is_reported() {
          mosexec: the job has ended with its runtime: changes that had not come home by then are lost\n137\n"
     );
 }
+
+/// A first deputy is stopped until the job has ended, in the replay of its changes.
+#[test]
+fn a_job_that_ends_within_a_handover_is_collected_all_the_same() {
+    let said = output(
+        r#"$W -q --detach train bash -c 'echo * > /dev/null; kill -STOP $$; echo made > file; kill -STOP $$; echo more >> file; echo done'
+        paused; away; step; paused; inner=$(pgrep -r T .)
+        strace -f -qq -o /dev/null -e trace=umask -e inject=umask:signal=STOP:when=3 $A train 2> said > out &
+        await 'test -e file'; kill -CONT $inner; await '! kill -0 $inner 2> /dev/null'
+        until test -s out; do pkill -CONT homenode-whole; sleep 0.1; done; wait $!; echo $?; cat out file"#,
+    );
+    assert_eq!(said, "0\ndone\nmade\nmore\n");
+}

@@ -18,7 +18,7 @@ use protocol::transport::key_bytes::{random_bytes, to_hex};
 
 use super::inherit::Inheritance;
 use super::{Options, Wanted, hosts, report};
-use crate::shared::detached::{DetachedJob, Record};
+use crate::shared::detached::{CUT_SHORT, DetachedJob, Record};
 use crate::shared::job::{Inherited, NOT_WRITTEN, Source, Spec, Work};
 use crate::shared::requests::{Reply, Request, Started};
 use crate::shared::setup::Way;
@@ -228,11 +228,21 @@ fn standard_error() -> Option<OwnedFd> {
     std::io::stderr().as_fd().try_clone_to_owned().ok()
 }
 
+/// Connects to the job's deputy, or starts one.
+fn connect(options: &Options) -> anyhow::Result<UnixStream> {
+    let attempt = || Ok(hosts::connect(options, &Spec::of(Work::Forget))?.0);
+    attempt().or_else(
+        |error: anyhow::Error| match error.to_string().contains(CUT_SHORT) {
+            true => attempt(),
+            false => Err(error),
+        },
+    )
+}
+
 /// Has the host remove the job's output, and then removes its `record`.
 fn forget(options: &Options, record: &Record) -> Option<()> {
-    let spec = Spec::of(Work::Forget);
-    let (deputy, _) = hosts::connect(options, &spec).ok()?;
-    let (started, removed) = run(&deputy, spec, standard_error(), |_| ())?;
+    let deputy = connect(options).ok()?;
+    let (started, removed) = run(&deputy, Spec::of(Work::Forget), standard_error(), |_| ())?;
     report::start(options, &started);
     removed
         .inspect_err(|why| say(std::slice::from_ref(why)))
@@ -254,9 +264,9 @@ fn connect_again(options: &Options, record: &Record) -> anyhow::Result<UnixStrea
         record
             .job()
             .context("another mosexec has collected the job")?;
-        match hosts::connect(&options, &Spec::of(Work::Forget)) {
+        match connect(&options) {
             Err(_) if since.elapsed() < RECONNECTS_FOR => pause = PAUSE_MAX.min(2 * pause),
-            connected => return Ok(connected?.0),
+            connected => return connected,
         }
     }
 }
@@ -328,8 +338,7 @@ pub fn attach(options: &Options, name: &str, cancels: bool) -> anyhow::Result<i3
         "if the job is gone for good, remove {}",
         Record::directory(name)?.display()
     );
-    let connected = hosts::connect(options, &Spec::of(Work::Forget));
-    let (mut deputy, _) = connected.map_err(|error| anyhow!("{error:#}\nmosexec: {advice}"))?;
+    let mut deputy = connect(options).map_err(|error| anyhow!("{error:#}\nmosexec: {advice}"))?;
     let (mut offset, mut fetched) = (0, None);
     let status = loop {
         if fetched.is_none() && hosts::ask(&deputy).is_some_and(|(_, used)| used.has_saved) {
@@ -343,10 +352,7 @@ pub fn attach(options: &Options, name: &str, cancels: bool) -> anyhow::Result<i3
                     .to_owned(),
             ]);
         }
-        deputy = match hosts::connect(options, &Spec::of(Work::Forget)) {
-            Ok((deputy, _)) => deputy,
-            Err(_) => connect_again(options, &record)?,
-        };
+        deputy = connect(options).or_else(|_| connect_again(options, &record))?;
     };
     let mut problems = record.problems();
     problems.dedup();

@@ -31,7 +31,7 @@ const SAVES_WITHIN: Duration = Duration::from_secs(60);
 /// Longest time that a runtime may take to open a lane.
 const START_WITHIN: Duration = Duration::from_secs(30);
 /// How long its last words are waited for.
-const WORDS_WITHIN: Duration = Duration::from_secs(2);
+pub(super) const WORDS_WITHIN: Duration = Duration::from_secs(2);
 /// The control lane, and that of the log.
 const LANES: usize = 2;
 /// Any machine may try to connect. Only the runtime knows the secret.
@@ -209,10 +209,10 @@ impl Runtime {
         }
     }
 
-    /// Returns what it has logged last, if it ends now.
-    pub(super) fn last_words(&self) -> Option<String> {
-        if let Ok(Event::Ended(words)) = self.events.recv_timeout(WORDS_WITHIN) {
-            words
+    /// Returns what it has logged last, if it ends `within` this time.
+    pub(super) fn last_words(&self, within: Duration) -> Option<Option<String>> {
+        if let Ok(Event::Ended(words)) = self.events.recv_timeout(within) {
+            Some(words)
         } else {
             None
         }

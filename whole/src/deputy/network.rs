@@ -15,6 +15,7 @@ use super::Deputy;
 use super::jobs::HomeSide;
 use super::servers::Server;
 use crate::shared::by_proc;
+use crate::shared::interfaces;
 use crate::shared::job::Channel;
 use crate::shared::sockets::{Addresses, Endpoint, Kind, News, Twin, abstract_address};
 use crate::shared::stream::{self, End, Stream};
@@ -62,23 +63,13 @@ pub(super) fn announce_addresses(deputy: &Deputy) {
             .ok()
             .map(|own| own.ip())
     };
-    let of_interfaces = nix::ifaddrs::getifaddrs()
-        .into_iter()
-        .flatten()
-        .filter_map(|interface| {
-            let address = interface.address?;
-            let v4 = address
-                .as_sockaddr_in()
-                .map(|address| IpAddr::from(address.ip()));
-            v4.or(address.as_sockaddr_in6().map(|address| address.ip().into()))
-        });
     let mut all = Vec::new();
-    for address in FAR_AWAY.into_iter().filter_map(source).chain(of_interfaces) {
-        let is_of_link = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
-        if !address.is_loopback()
-            && !is_of_link
-            && !all.contains(&address)
-            && all.len() < ADDRESSES_MAX
+    for address in FAR_AWAY
+        .into_iter()
+        .filter_map(source)
+        .chain(interfaces::addresses())
+    {
+        if interfaces::is_external(&address) && !all.contains(&address) && all.len() < ADDRESSES_MAX
         {
             all.push(address);
         }

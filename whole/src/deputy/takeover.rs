@@ -10,7 +10,7 @@ use protocol::{Closer, Receiver};
 use replica::inventory::Inventory;
 
 use super::{Deputy, network};
-use crate::shared::detached::Record;
+use crate::shared::detached::{CUT_SHORT, Record};
 use crate::shared::saved::{self, Replayed};
 use crate::shared::threads;
 use crate::shared::wire::{self, Handover, ToHome, ToHost};
@@ -19,11 +19,12 @@ use crate::shared::wire::{self, Handover, ToHome, ToHost};
 const FRAME_WITHIN: Duration = Duration::from_secs(60);
 
 /// Takes the job with this `record` over. Nothing is lost if it fails: the host hands the same over again.
+/// Returns `false` if the container is new.
 pub(super) fn take_over(
     deputy: &Deputy,
     record: &Record,
     (receiver, lane): (&mut Receiver, Closer),
-) -> anyhow::Result<()> {
+) -> anyhow::Result<bool> {
     let (progress, frames) = mpsc::channel();
     threads::spawn("handover", move || {
         let silence =
@@ -33,7 +34,7 @@ pub(super) fn take_over(
     let no_room = || "keep the job's changes in ~/.local/state for a moment";
     let (salvage, mut inventory) = (record.temporary_file().with_context(no_room)?, None);
     let (last_job, ends_at_logout) = 'all: loop {
-        for message in wire::receive(receiver).context("hear from the job")? {
+        for message in wire::receive(receiver).context(CUT_SHORT)? {
             match (message, &mut inventory) {
                 (ToHome::Handover(Handover::Bytes(at, bytes)), None) => {
                     salvage.write_all_at(&bytes, at).with_context(no_room)?
@@ -64,7 +65,7 @@ pub(super) fn take_over(
     drop(progress);
     deputy.change(|state| (state.last_job, state.ends_at_logout) = (last_job, ends_at_logout));
     let Some(inventory) = inventory else {
-        return Ok(());
+        return Ok(false);
     };
     let mut told = Replayed::default();
     // Directories that home has removed are made again as a shell would.
@@ -81,5 +82,5 @@ pub(super) fn take_over(
             .send(&ToHost::Adopted(mirror.adopt(inventory, &told.diverted)))
     });
     network::announce_addresses(deputy);
-    Ok(())
+    Ok(true)
 }

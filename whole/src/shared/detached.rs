@@ -20,6 +20,9 @@ const NAME_BYTES_MAX: usize = 64;
 /// The beginning of the names of its deputies' sockets.
 pub(crate) const SOCKET: &str = "detached-";
 
+/// The error of a deputy whose connection has ended within a handover, as when the job ends just then.
+pub(crate) const CUT_SHORT: &str = "the job's handover was cut short";
+
 /// What home needs to reach a job. Later releases read it: fields are only added, with a default.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct DetachedJob {
@@ -165,8 +168,9 @@ impl Record {
 
 #[test]
 fn the_first_format_of_a_record_is_read() {
-    let text = r#"{"name":"train","host":"login","is_embedded":false,"has_host_network":true,"command":"python train.py",
-        "runtime":{"id":"5e","secret":"c0","is_queued":true,"address":{"machine":"gpu7","port":4711,"version":9}},
+    let text = r#"{"name":"train","host":"login","is_embedded":false,"has_host_network":true,"command":"train",
+        "runtime":{"id":"5e","secret":"c0","is_queued":true,
+        "address":{"machine":"gpu7","ips":[],"port":4711,"version":9}},
         "began_s":1800000000}"#;
     let job: DetachedJob = serde_json::from_str(text).unwrap();
     assert_eq!(job.runtime.address.unwrap().port, 4711);

@@ -210,6 +210,8 @@ pub struct Detached {
 pub struct JobAddress {
     /// The host name of its machine.
     pub machine: String,
+    /// The addresses of that machine, if the job is queued. Not every cluster can look the name up.
+    pub ips: Vec<IpAddr>,
     /// Its TCP port.
     pub port: u16,
     /// The version of what it exchanges with home.

@@ -14,11 +14,13 @@ use protocol::{Closer, Kind, Lane, LaneError, Receiver, Secret, Sender};
 use serde::{Deserialize, Serialize};
 use sys::thread::{SMALL_STACK_BYTES, lock};
 
-use crate::shared::{threads, wire};
+use crate::shared::{interfaces, threads, wire};
 
 /// How long the first relay is waited for. Its login may ask the user for a password.
 const FIRST_WITHIN: Duration = Duration::from_mins(10);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Most addresses that a relay tries.
+const IPS_MAX: usize = 8;
 const GREETINGS: Serving = Serving {
     name: "visit",
     stack_bytes: SMALL_STACK_BYTES,
@@ -114,6 +116,11 @@ impl Door {
         let listener = node::listen::connections((ip, 0).into()).context("listen for logins")?;
         let address = JobAddress {
             machine: machine()?,
+            ips: Vec::from_iter(
+                interfaces::addresses()
+                    .filter(|_| job.is_queued)
+                    .take(IPS_MAX),
+            ),
             port: listener.local_addr()?.port(),
             version: wire::VERSION,
         };

@@ -2,7 +2,7 @@
 //! runtime, which may be on another machine, and ends with either connection.
 
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
@@ -10,12 +10,14 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use nix::sys::signal::SigSet;
 use protocol::messages::supervisor_setup::{Detached, JobAddress};
-use protocol::{HANDSHAKE_TIMEOUT, Kind, Lane, LaneError, Receiver, Secret, Sender};
+use protocol::{Kind, Lane, LaneError, Receiver, Secret, Sender};
 
 use super::door::{self, Hello};
 use super::job::DetachedJob;
-use crate::shared::{threads, wire};
+use crate::shared::{interfaces, threads, wire};
 
+/// How long each address of the job's machine is tried.
+const CONNECTED_WITHIN: Duration = Duration::from_secs(3);
 /// The pause before a runtime that is ending is tried again.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long the last frames of the job's runtime may take when another direction has ended.
@@ -45,14 +47,17 @@ fn connect(job: &Detached, address: &JobAddress) -> anyhow::Result<Option<TcpStr
     let (machine, own) = (&address.machine, door::machine()?);
     let all = match *machine == own {
         true => vec![SocketAddr::from((Ipv4Addr::LOCALHOST, address.port))],
-        false if job.is_queued => (machine.as_str(), address.port)
-            .to_socket_addrs()?
-            .collect(),
+        false if job.is_queued => {
+            // Bridges for containers have the same address on all machines.
+            let own = Vec::from_iter(interfaces::addresses());
+            let ips = address.ips.iter().filter(|ip| !own.contains(ip));
+            ips.map(|ip| SocketAddr::new(*ip, address.port)).collect()
+        }
         false => bail!("this login leads to {own}: make the host's name lead to {machine}"),
     };
     let mut failure = Err(anyhow!("it has no address"));
     for address in all {
-        match TcpStream::connect_timeout(&address, HANDSHAKE_TIMEOUT) {
+        match TcpStream::connect_timeout(&address, CONNECTED_WITHIN) {
             Ok(stream) => return Ok(Some(stream)),
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => failure = Ok(None),
             Err(error) => failure = failure.or(Err(error.into())),
