@@ -59,6 +59,9 @@ struct Deputy {
     /// Their lock comes before the mirror's.
     twins: network::Twins,
     servers: servers::Servers,
+    /// Held while a batch of the log is applied, and by whoever else changes home's files, withdraws failures or gives
+    /// the log up. Its lock comes after the twins', and before the mirror's.
+    batch: Mutex<()>,
     /// Lock it before the state. Updates are queued under its lock, so they keep their order.
     mirror: Timed<Mirror>,
     /// The programs and libraries that the host has been told to prefetch.
@@ -137,6 +140,7 @@ pub fn serve() -> anyhow::Result<()> {
         began: Instant::now(),
         twins: network::Twins::new()?,
         servers: servers::Servers::default(),
+        batch: Mutex::default(),
         mirror: Timed::new(mirror),
         announced: Mutex::default(),
         host: Outbox::start(sender)?,
@@ -275,7 +279,13 @@ impl Deputy {
         self.with_mirror_then(act, |result| result)
     }
 
-    /// The same, and calls `then` before any later update is sent.
+    /// The same while no [batch](Self::batch) is under way.
+    fn between_batches<T>(&self, act: impl FnOnce(&mut Mirror) -> T) -> T {
+        let _batch = lock(&self.batch);
+        self.with_mirror(act)
+    }
+
+    /// Calls `act`, sends its updates, and calls `then` before any later update is sent.
     fn with_mirror_then<T, U>(
         &self,
         act: impl FnOnce(&mut Mirror) -> T,
@@ -295,7 +305,7 @@ impl Deputy {
     /// Gives the host up.
     fn lose(&self, why: String) {
         self.twins.clear();
-        lock(&self.mirror).abandon();
+        self.between_batches(Mirror::abandon);
         let streams = self.change(|state| {
             state.lost.get_or_insert(why);
             Vec::from_iter(state.streams.values().cloned())

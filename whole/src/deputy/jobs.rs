@@ -223,6 +223,7 @@ fn start(
             .for_each(|directory| mirror.list_along_locally(directory));
         mirror.announce_mounts();
     };
+    let _batch = (work != Work::Task).then(|| lock(&deputy.batch));
     // Under the mirror's lock, so that the host gets jobs in the order of their ids.
     deputy.with_mirror_then(validate, |()| {
         let mut state = lock(&deputy.state);

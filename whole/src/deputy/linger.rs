@@ -75,6 +75,6 @@ impl Deputy {
         let streams = Vec::from_iter(lock(&self.state).streams.values().cloned());
         stream::await_last_bytes(&streams, LAST_BYTES_WITHIN);
         // A batch that is being applied leaves no file that looks finished.
-        std::mem::forget(lock(&self.mirror));
+        std::mem::forget((lock(&self.batch), lock(&self.mirror)));
     }
 }

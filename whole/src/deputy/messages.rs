@@ -179,7 +179,7 @@ impl Deputy {
         self.host.drain_to(answers::QUEUED_BYTES_MAX);
         let answer = match question {
             Question::Lock(node, lock) => self
-                .with_mirror(|mirror| mirror.lock(node, lock))
+                .between_batches(|mirror| mirror.lock(node, lock))
                 .map(|()| None)
                 .map_err(Into::into),
             Question::TestLock(node, wanted) => self

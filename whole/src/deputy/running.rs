@@ -236,7 +236,7 @@ impl<'a> Running<'a> {
                 mirror.withdraw_failures();
                 has_unmade
             };
-            if deputy.with_mirror(withdraw) {
+            if deputy.between_batches(withdraw) {
                 // A container that ends saves them, too.
                 drop(self.wait(|state| state.savings > savings));
             }

@@ -218,7 +218,7 @@ impl Twins {
                 Work::Listen(node) => {
                     // After a failure home's connections are refused, as if the listener had ended.
                     let _ = deputy
-                        .with_mirror(|mirror| mirror.bind_socket(node, &socket))
+                        .between_batches(|mirror| mirror.bind_socket(node, &socket))
                         .map_err(io::Error::from)
                         .and_then(|()| socket.listen(libc::SOMAXCONN))
                         .and_then(|()| self.watch(&mut table, twin, Kind::Stream));
