@@ -4,7 +4,7 @@ use super::{NOTHING_LEFT, output, run};
 
 /// `pause JOB` starts a job, and returns when its command has stopped itself. `$inner` is that command, `$job` its mosexec.
 /// `delay PID NAME CALLS` has strace (`$tracer`) delay the calls of one `$thread`.
-const PAUSE: &str = r#"pause() {
+pub(super) const PAUSE: &str = r#"pause() {
     $W sh -c "touch ready; ls > /dev/null; $1" 2> said & job=$!
     await 'test -e ready && grep -q "^State:.T" /proc/$job/status'
     inner=$(pgrep -f '^sh -c touch ready'); deputy=$(mosctl containers | awk 'NR == 2 { print $2 }')

@@ -2,7 +2,8 @@
 
 use testbed::cluster::Cluster;
 
-use super::output;
+use super::crashes::PAUSE;
+use super::{output, run};
 
 /// `sent COMMAND` runs a job, and prints the megabytes that its host has been sent, rounded down to an even number.
 const SENT: &str = r#"sent() {
@@ -71,4 +72,24 @@ fn the_hosts_own_files_serve_only_where_their_bytes_are_those_of_home() {
         cluster.node(1).script(&format!("{SENT}{script}")).ok(),
         "0\n"
     );
+}
+
+/// strace holds the deputy in a write, and then in a listing.
+#[test]
+fn a_slow_disk_at_home_holds_up_only_what_waits_for_it() {
+    let cases = [
+        r#"pause 'sleep 0; kill -STOP $$; echo data > written; until cat late/file > /dev/null 2>&1; do sleep 0.05; done; exec sleep 1000'
+        delay $deputy from-log "pwrite64:delay_exit=1000s -P $PWD/written"; kill -CONT $job; await 'test -s written'
+        mkdir late; echo data > late/file; await 'pgrep -f "^sleep 1000" > /dev/null'"#,
+        r#"pause 'sleep 0; kill -STOP $$; until ls late > /dev/null 2>&1; do sleep 0.05; done &
+            until [ -e go ]; do sleep 0.05; done; echo data > written; wait'
+        delay $deputy from-host getdents64:delay_enter=1000s; kill -CONT $job; mkdir late
+        await 'grep -q "^217 " /proc/$thread/syscall'; touch go; await 'test -s written'"#,
+    ];
+    for case in cases {
+        let said = run(&format!(
+            "{PAUSE}{case}; kill -9 $tracer $job; wait 2> /dev/null; cat written"
+        ));
+        assert_eq!(said.stdout, "data\n", "{said:?}");
+    }
 }

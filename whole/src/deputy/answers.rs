@@ -8,7 +8,9 @@ use replica::{Found, NodeId, Request, Update};
 use rustix::io::Errno;
 use sys::thread::lock;
 
+use super::mirror::{Mirror, listing};
 use super::{Deputy, libraries};
+use crate::shared::timed::Timed;
 use crate::shared::wire::{Has, ToHost, Welcome};
 
 /// Most bytes that wait for the link before another request is answered, and before a listing is sent that nobody has asked for.
@@ -35,9 +37,17 @@ pub(super) fn welcome(root: Found) -> anyhow::Result<Welcome> {
     })
 }
 
-/// Whether a process could need home's files. Call it under the mirror's lock, under which jobs start.
+/// Whether a process could need home's files. That is so before the host hears of a job.
 pub(super) fn is_in_use(deputy: &Deputy) -> bool {
     lock(&deputy.state).has_processes()
+}
+
+/// Lets `work` have the mirror in [turns](super::mirror::turns), and sends the updates that it has caused.
+pub(super) fn in_turns<T>(deputy: &Deputy, work: impl FnOnce(&mut &Timed<Mirror>) -> T) -> T {
+    // Reads of content leave them open.
+    lock(&deputy.mirror).close_directories();
+    let result = work(&mut &deputy.mirror);
+    deputy.with_mirror(|_| result)
 }
 
 /// An error says why the host is given up.
@@ -49,19 +59,15 @@ pub(super) fn answer(deputy: &Deputy, request: Request) -> Result<(), String> {
         deputy.change(|state| state.awaited_checks += 1);
         return Ok(());
     }
-    let excess = deputy.with_mirror(|mirror| {
-        // The container's init looks its mount points up.
-        match is_in_use(deputy) || request.dir() == NodeId::ROOT {
-            true => mirror.answer(&request),
-            false => deputy.host.send(&ToHost::Update(Update::Unlisted(
-                request.dir(),
-                libc::EACCES,
-            ))),
-        }
-        mirror.excess()
-    });
+    // The container's init looks its mount points up.
+    if is_in_use(deputy) || request.dir() == NodeId::ROOT {
+        in_turns(deputy, |mirror| listing::answer(mirror, &request));
+    } else {
+        let refusal = Update::Unlisted(request.dir(), libc::EACCES);
+        deputy.host.send(&ToHost::Update(refusal));
+    }
     deputy.host.send(&ToHost::Answered(request));
-    excess.map_or(Ok(()), Err)
+    lock(&deputy.mirror).excess().map_or(Ok(()), Err)
 }
 
 /// Answers a request for a chunk. Its neighbours mostly follow, so call [`pause`] when no request waits.
@@ -118,14 +124,15 @@ fn announce_libraries(deputy: &Deputy, program: NodeId) {
     let path = lock(&deputy.mirror).path(program);
     let files = libraries::closure(path, &mut lock(&deputy.announced));
     for (path, ranges) in files {
-        let tell = |id: Option<NodeId>| id.map(|id| deputy.host.send(&ToHost::Likely(id, ranges)));
-        deputy.with_mirror_then(|mirror| mirror.list_along(&path), tell);
+        if let Some(id) = in_turns(deputy, |mirror| listing::list_along(mirror, &path)) {
+            deputy.host.send(&ToHost::Likely(id, ranges));
+        }
     }
 }
 
 /// Sends a listing that the host is likely to need. Returns `false` if there is none.
 pub(super) fn prefetch(deputy: &Deputy) -> bool {
-    let has_sent = deputy.with_mirror(|mirror| is_in_use(deputy) && mirror.prefetch());
+    let has_sent = is_in_use(deputy) && in_turns(deputy, |mirror| listing::prefetch(mirror));
     if has_sent {
         deputy.host.drain_to(PREFETCHED_BYTES_MAX);
     }

@@ -9,12 +9,13 @@ use node::history::Histories;
 use sys::thread::lock;
 
 use super::Deputy;
-use super::mirror::Mirror;
+use super::answers::in_turns;
+use super::mirror::{Mirror, listing};
 use crate::shared::job::Spec;
 
 /// Most bytes for one command.
 const BYTES_MAX: usize = 4 << 20;
-/// Directories that are listed under the mirror's lock at a time.
+/// Directories that are listed before their listings are sent.
 const AT_ONCE: usize = 16;
 
 /// The record of one program in one directory.
@@ -60,9 +61,9 @@ impl History {
             return;
         }
         for some in self.read().chunks(AT_ONCE) {
-            deputy.with_mirror(|mirror| {
+            in_turns(deputy, |mirror| {
                 some.iter()
-                    .for_each(|directory| _ = mirror.list_along(directory))
+                    .for_each(|directory| _ = listing::list_along(mirror, directory))
             });
         }
     }

@@ -8,7 +8,8 @@ use replica::Change;
 use sys::thread::lock;
 
 use super::Deputy;
-use super::answers::QUEUED_BYTES_MAX;
+use super::answers::{QUEUED_BYTES_MAX, in_turns};
+use super::mirror::log;
 use crate::shared::wire::{self, Batch, ToHost};
 
 /// How long the control lane is read after the log's lane has closed. The ends of jobs and their last output may still
@@ -49,17 +50,21 @@ pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, 
                 let file = deputy.with_mirror(|mirror| mirror.open_to_sync(id))?;
                 file.map_or(Ok(()), rustix::fs::fsync)
             });
-            let (reached, problems, excess, broken) = deputy.with_mirror(|mirror| {
-                synced
-                    .into_iter()
-                    .for_each(|result| mirror.note_synced(result));
+            let batch = lock(&deputy.batch);
+            if let Some(result) = synced {
+                lock(&deputy.mirror).note_synced(result);
+            }
+            let reached = in_turns(deputy, |mirror| {
+                log::apply(mirror, changes, reached, |_| Ok(()))
+            });
+            let (problems, excess, broken) = deputy.with_mirror(|mirror| {
                 (
-                    mirror.apply(changes, reached),
                     mirror.take_problems(),
                     mirror.excess(),
                     mirror.broken_promise(),
                 )
             });
+            drop(batch);
             if let Some(why) = broken {
                 lock(&deputy.state).add_problems(&problems);
                 return deputy.lose(why);

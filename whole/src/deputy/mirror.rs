@@ -12,16 +12,18 @@ mod content;
 mod create;
 mod events;
 mod failures;
-mod listing;
+pub(crate) mod listing;
 mod locate;
 mod locks;
-mod log;
+pub(crate) mod log;
 mod mounts;
 mod names;
 mod reads;
+mod scans;
 mod sockets;
 mod ssh;
 mod status;
+pub(crate) mod turns;
 mod unfinished;
 mod versions;
 mod watch;
@@ -90,6 +92,8 @@ struct Listing {
     lends: Lends,
     /// Requests for it.
     misses: u32,
+    /// See [`Mirror::outdate_scans`].
+    revision: u32,
 }
 
 #[derive(Default, Clone, Copy, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use replica::{
 };
 
 use super::{seeds, tree};
-use crate::deputy::mirror::Mirror;
+use crate::deputy::mirror::{Mirror, listing, log};
 use crate::shared::journal::Journal;
 
 const NAMES: [&str; 4] = ["d", "e", "secret", "link"];
@@ -173,8 +173,8 @@ fn no_message_reaches_a_file_through_a_link() {
                         symlink(target, path).unwrap();
                     }
                 }
-                1..4 => mirror.answer(&Request::Lookup(place(&mut random))),
-                4 => mirror.answer(&Request::List(node(&mut random))),
+                1..4 => listing::answer(&mut mirror, &Request::Lookup(place(&mut random))),
+                4 => listing::answer(&mut mirror, &Request::List(node(&mut random))),
                 5 | 6 => {
                     let index = pick(&mut random, &[0, 0, u64::MAX]);
                     let chunk = mirror
@@ -187,7 +187,7 @@ fn no_message_reaches_a_file_through_a_link() {
                     let outside = outside.path().as_os_str().as_encoded_bytes();
                     let changes = Vec::from_iter((0..4).map(|_| change(&mut random, outside)));
                     history.push(format!("{changes:?}"));
-                    mirror.apply(changes, random.random());
+                    log::apply(&mut mirror, changes, random.random(), |_| Ok(()));
                 }
             }
             drop(mirror.finish());

@@ -14,7 +14,8 @@ use rustix::io::Errno;
 
 use super::Tree;
 use super::calls::{Call, DIRECTORY_MODE, FILE_MODE, Outcome, TARGET};
-use crate::deputy::mirror::Mirror;
+use crate::deputy::mirror::turns::Interleaved;
+use crate::deputy::mirror::{Mirror, listing, log};
 use crate::shared::journal::Journal;
 use crate::shared::{clock, saved};
 
@@ -110,7 +111,20 @@ impl Pair {
     fn apply(&mut self) -> Option<String> {
         let (changes, reached) = self.to_home.pop_front()?;
         let said = format!("  home applies {} changes, up to {reached}", changes.len());
-        self.mirror.apply_with(changes, reached, &mut self.hook);
+        // The deputy's other threads get their turns within every second batch.
+        let others = |mirror: &mut Mirror| {
+            if reached.is_multiple_of(2) {
+                mirror.catch_up();
+                listing::prefetch(mirror);
+                self.to_host.extend(mirror.finish());
+            }
+        };
+        log::apply(
+            &mut Interleaved(&mut self.mirror, others),
+            changes,
+            reached,
+            &mut self.hook,
+        );
         self.at_home(|_| ());
         Some(said)
     }
@@ -137,7 +151,7 @@ impl Pair {
                 "home catches up"
             }
             7 => {
-                self.at_home(Mirror::prefetch);
+                self.at_home(listing::prefetch);
                 "home prefetches"
             }
             8 => {
@@ -228,7 +242,7 @@ impl Pair {
         for _ in 0..10 {
             match call(&mut self.replica) {
                 Err(Refusal::Miss(request)) => {
-                    self.at_home(|mirror| mirror.answer(&request));
+                    self.at_home(|mirror| listing::answer(mirror, &request));
                     require(!self.deliver(usize::MAX))?;
                 }
                 Err(Refusal::Await(_)) => self.drain_while_open(),

@@ -267,7 +267,7 @@ impl Mirror {
         let known = self.known_mut(id)?;
         (known.epoch, known.written) = (1, 1);
         match known.listing {
-            Some(_) => self.list(id, usize::MAX).map(drop),
+            Some(_) => super::scans::list(self, id, usize::MAX).map(drop),
             None => self.refresh(id),
         }
     }

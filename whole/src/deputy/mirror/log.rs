@@ -1,7 +1,5 @@
 //! Applying a replica's log. Each change first checks that home's files are as the job has seen them.
 
-use std::os::unix::fs::FileExt;
-
 use foldhash::HashMap;
 use replica::{Change, NodeId, Place, Seen, Seq, Update};
 use rustix::fs::Mode;
@@ -9,6 +7,8 @@ use rustix::io::{Errno, Result};
 
 use super::content::errno;
 use super::create::New;
+use super::turns::Turns;
+use super::writes::Writing;
 use super::{Mirror, by_proc};
 
 /// The state of the batch that is being applied.
@@ -24,6 +24,9 @@ pub(super) struct Applying {
     pub(super) is_first: bool,
     /// See [`Mirror::note_synced`].
     pub(super) synced: Option<Result<()>>,
+    /// Its changes that wait for its end, and whether one of its attempts may have taken a lock.
+    afterwards: Vec<Change>,
+    may_have_locked: bool,
     /// The last entry that home has applied, and the last up to which it lacks nothing.
     applied: Seq,
     complete: Seq,
@@ -35,50 +38,82 @@ impl Applying {
     }
 }
 
-impl Mirror {
-    /// Applies changes, after which home has the log up to `reached`. Those that fail become
-    /// [problems](Self::take_problems). Returns the entry up to which others may learn of the job's state.
-    pub(crate) fn apply(&mut self, changes: Vec<Change>, reached: Seq) -> Seq {
-        self.apply_with(changes, reached, |_| Ok(()))
+/// Applies changes, after which home has the log up to `reached`. Those that fail become
+/// [problems](Mirror::take_problems). `admit` is called before each change, which fails as that does. Returns the entry
+/// up to which others may learn of the job's state.
+///
+/// Between its turns nobody may change home's files through the mirror, withdraw failures, or abandon the log.
+pub(crate) fn apply(
+    mirror: &mut impl Turns,
+    changes: Vec<Change>,
+    reached: Seq,
+    mut admit: impl FnMut(&Change) -> Result<()>,
+) -> Seq {
+    mirror.turn(Mirror::catch_up);
+    for change in &changes {
+        if let Some(writing) = mirror.turn(|mirror| mirror.take_change(change, &mut admit)) {
+            let written = writing.write();
+            mirror.turn(|mirror| {
+                if let Err(errno) = mirror.end_write(writing, written) {
+                    mirror.fail(change, errno);
+                }
+                mirror.end_change();
+            });
+        }
     }
+    mirror.turn(|mirror| mirror.end_batch(reached))
+}
 
-    /// The same. `admit` is called before each change, which fails as that does.
-    pub(crate) fn apply_with(
+impl Mirror {
+    /// Makes a change of a batch. A write is only begun.
+    fn take_change<'a>(
         &mut self,
-        changes: Vec<Change>,
-        reached: Seq,
-        mut admit: impl FnMut(&Change) -> Result<()>,
-    ) -> Seq {
-        self.catch_up();
-        let (mut afterwards, mut may_have_locked) = (Vec::new(), false);
-        for change in changes {
-            match change {
-                // A write that follows an unlock at home must not count as the job's.
-                Change::RefreshName(_) | Change::RefreshFile(_) | Change::Unlock { .. } => {
-                    afterwards.push(change)
-                }
-                Change::Attempt(seq, attempt) => {
-                    may_have_locked |= attempt.new_name().is_some();
-                    let verdict = self.attempt(attempt, &mut admit);
-                    self.updates.push(Update::Attempted(seq, verdict));
-                }
-                _ if self.holds_back(&change) => {}
-                _ => {
-                    if let Err(errno) = admit(&change).and_then(|()| self.make(&change)) {
-                        self.fail(&change, errno);
-                    }
+        change: &'a Change,
+        admit: impl FnOnce(&Change) -> Result<()>,
+    ) -> Option<Writing<'a>> {
+        match change {
+            // A write that follows an unlock at home must not count as the job's.
+            Change::RefreshName(_) | Change::RefreshFile(_) | Change::Unlock { .. } => {
+                self.applying.afterwards.push(change.clone())
+            }
+            Change::Attempt(seq, attempt) => {
+                self.applying.may_have_locked |= attempt.new_name().is_some();
+                let verdict = self.attempt(attempt.clone(), admit);
+                self.updates.push(Update::Attempted(*seq, verdict));
+            }
+            _ if self.holds_back(change) => {}
+            Change::Write {
+                file,
+                offset,
+                is_append,
+                data,
+            } => {
+                match admit(change)
+                    .and_then(|()| self.begin_write(*file, (*offset, *is_append), data))
+                {
+                    Ok(writing) => return Some(writing),
+                    Err(errno) => self.fail(change, errno),
                 }
             }
-            self.end_change();
+            _ => {
+                if let Err(errno) = admit(change).and_then(|()| self.make(change)) {
+                    self.fail(change, errno);
+                }
+            }
         }
+        self.end_change();
+        None
+    }
+
+    fn end_batch(&mut self, reached: Seq) -> Seq {
         self.applying.applied = self.applying.applied.max(reached);
         self.updates.push(Update::Applied(self.applying.applied));
         self.settle();
-        for change in afterwards {
+        for change in std::mem::take(&mut self.applying.afterwards) {
             // ESTALE: the replica has been told that the file or its directory is gone.
             let _ = self.make(&change);
         }
-        if may_have_locked {
+        if std::mem::take(&mut self.applying.may_have_locked) {
             self.catch_up_fully();
         }
         if !self.conflicts.awaits_content() {
@@ -116,11 +151,16 @@ impl Mirror {
         while let Some(id) = self.applying.changing.last().copied() {
             // ESTALE: the replica has been told that the file is gone.
             let _ = self.restat(id);
-            self.applying.changing.pop();
-            self.applying
-                .changed
-                .extend(self.nodes.get(&id).map(|known| (id, known.epoch)));
+            self.end_change_of(id);
         }
+    }
+
+    /// The same for one file, whose stamp has been taken.
+    pub(super) fn end_change_of(&mut self, id: NodeId) {
+        self.applying.changing.retain(|other| *other != id);
+        self.applying
+            .changed
+            .extend(self.nodes.get(&id).map(|known| (id, known.epoch)));
     }
 
     /// Looks for home's changes of a file, before the job's change is made.
@@ -196,18 +236,6 @@ impl Mirror {
             Change::Truncate { file, size } => {
                 self.writer(*file, false)?.set_len(*size).map_err(errno)
             }
-            Change::Write {
-                file,
-                offset,
-                is_append: false,
-                data,
-            } => self
-                .writer(*file, false)?
-                .write_all_at(data, *offset)
-                .map_err(errno),
-            Change::Write {
-                file, offset, data, ..
-            } => self.append(*file, *offset, data),
             Change::Punch { file, range } => {
                 self.punch(*file, range.start, range.end.saturating_sub(range.start))
             }
@@ -231,7 +259,7 @@ impl Mirror {
                 Some(times) if !self.failures.is_damaged(*id) => self.make(&times),
                 _ => Ok(()),
             },
-            Change::Attempt(..) => Err(Errno::INVAL),
+            Change::Write { .. } | Change::Attempt(..) => Err(Errno::INVAL),
             Change::Sync(id) | Change::PromisedSync(id) => self.sync(*id),
             Change::Unlock { node, lock } => {
                 self.locks.lower(*node, *lock);

@@ -223,7 +223,7 @@ impl Mounts {
     }
 
     /// Replaces the kernel's id of the mount with its serial number. `near` is the file, or its directory.
-    fn identify(&mut self, mut status: Status, near: BorrowedFd<'_>) -> Status {
+    pub(super) fn identify(&mut self, mut status: Status, near: BorrowedFd<'_>) -> Status {
         let id = status.identity.mount;
         if !self.serials.contains_key(&id) {
             self.reload();

@@ -159,6 +159,7 @@ impl Mirror {
 mod tests {
     use replica::{Change, Seen};
 
+    use super::super::log::apply;
     use super::*;
     use crate::shared::journal::Journal;
 
@@ -184,7 +185,7 @@ mod tests {
             data: b"job's".to_vec().into(),
         };
         assert_eq!(
-            read_around(&|mirror| _ = mirror.apply(vec![write.clone()], 1)),
+            read_around(&|mirror| _ = apply(mirror, vec![write.clone()], 1, |_| Ok(()))),
             b"job's"
         );
         let save = |mirror: &mut Mirror| {

@@ -1,6 +1,7 @@
 //! What statx(2) says of a file at home, and the attributes that a replica gets for it.
 
-use std::os::fd::{AsFd, BorrowedFd};
+use std::ffi::OsStr;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
 use replica::{
@@ -172,33 +173,67 @@ fn granted(path: &Path) -> u8 {
     may(Access::READ_OK) << 2 | may(Access::WRITE_OK) << 1 | may(Access::EXEC_OK)
 }
 
+/// What a replica gets of a file beyond its status.
+#[derive(Default)]
+pub(super) struct Details {
+    target: Vec<u8>,
+    xattrs: Xattrs,
+    /// The user's access as the bits `rwx`, if the file has an access control list.
+    granted: Option<u8>,
+}
+
+impl Details {
+    pub(super) fn read(dir: &OwnedFd, name: &OsStr, kind: Kind) -> Result<Details> {
+        if kind == Kind::Symlink {
+            let target = rustix::fs::readlinkat(dir, name, Vec::new())?.into_bytes();
+            return Ok(Details {
+                target,
+                ..Details::default()
+            });
+        }
+        let path = by_proc(dir).join(name);
+        let xattrs = xattrs(&path);
+        Ok(Details {
+            target: Vec::new(),
+            granted: xattrs
+                .contains_key(Bytes::new(acl::ACCESS))
+                .then(|| granted(&path)),
+            xattrs,
+        })
+    }
+}
+
 impl Mirror {
     /// Returns a file with this `status` as the replica gets it.
     pub(super) fn describe(&mut self, id: NodeId, status: &Status) -> Result<Found> {
         let place = (id != NodeId::ROOT).then(|| self.place(id)).transpose()?;
         let dir = self.open_directory(place.as_ref().map_or(id, |place| place.dir))?;
-        let path = by_proc(&dir).join(
-            place
-                .as_ref()
-                .map_or(".".as_ref(), |place| place.name.as_os_str()),
-        );
+        let name = place
+            .as_ref()
+            .map_or(".".as_ref(), |place| place.name.as_os_str());
         let kind = status.identity.kind;
-        self.introduce_mount(id)?;
-        let mount = self.mount_of(id)?;
-        let (token, is_touched) = (mount.token, mount.is_touched);
-        let (target, xattrs) = match &place {
-            Some(place) if kind == Kind::Symlink => (
-                rustix::fs::readlinkat(&dir, place.name.as_bytes(), Vec::new())?.into_bytes(),
-                Default::default(),
-            ),
-            _ if is_touched => (Vec::new(), xattrs(&path)),
-            _ => Default::default(),
+        let details = match kind == Kind::Symlink || self.mount_of(id)?.is_touched {
+            true => Details::read(&dir, name, kind)?,
+            false => Details::default(),
         };
+        self.describe_with(id, status, details)
+    }
+
+    /// The same if its `details` have been read.
+    pub(super) fn describe_with(
+        &mut self,
+        id: NodeId,
+        status: &Status,
+        details: Details,
+    ) -> Result<Found> {
+        let place = (id != NodeId::ROOT).then(|| self.place(id)).transpose()?;
+        self.introduce_mount(id)?;
+        let (kind, token) = (status.identity.kind, self.mount_of(id)?.token);
         let is_in_group = self.rights.groups.contains(&status.gid);
-        let access = match () {
-            () if self.rights.owns(status) => 7,
-            () if xattrs.contains_key(Bytes::new(acl::ACCESS)) => granted(&path),
-            () => (status.mode >> if is_in_group { 3 } else { 0 }) as u8 & 7,
+        let access = match details.granted {
+            _ if self.rights.owns(status) => 7,
+            Some(granted) => granted,
+            None => (status.mode >> if is_in_group { 3 } else { 0 }) as u8 & 7,
         };
         let lends = match &place {
             Some(place) if self.is_ssh_directory(place) => Lends::Everything,
@@ -251,8 +286,8 @@ impl Mirror {
             mtime: status.stamp.mtime,
             ctime: status.stamp.ctime,
             born: status.born,
-            target: target.into(),
-            xattrs,
+            target: details.target.into(),
+            xattrs: details.xattrs,
         };
         Ok(Found {
             node: id,

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
 use replica::{NodeId, Place};
@@ -26,7 +27,7 @@ pub(super) struct Unfinished {
 }
 
 struct Writer {
-    file: File,
+    file: Arc<File>,
     /// Whether a process at home has had the file open for writing before.
     is_shared: bool,
 }
@@ -76,10 +77,11 @@ impl Unfinished {
         {
             self.close(*other);
         }
+        let file = Arc::new(file);
         self.writers.insert(id, Writer { file, is_shared });
     }
 
-    pub(super) fn writer(&self, id: NodeId) -> Option<&File> {
+    pub(super) fn writer(&self, id: NodeId) -> Option<&Arc<File>> {
         self.writers.get(&id).map(|writer| &writer.file)
     }
 

@@ -8,6 +8,7 @@ use node::watches::{Events, Watch, Watcher};
 use replica::{Kind, Name, NodeId, Place};
 use rustix::io::Result;
 
+use super::scans::read_names;
 use super::{Mirror, by_proc};
 
 const OF_FILES: Events = Events::IN_MODIFY
@@ -163,6 +164,7 @@ impl Mirror {
     }
 
     pub(super) fn unwatch(&mut self, id: NodeId) {
+        self.outdate_scans(id);
         self.watches.unwatched.remove(&id);
         self.watches.remote.remove(&id);
         self.watches.exposed.remove(&id);
@@ -190,6 +192,7 @@ impl Mirror {
             unmounted,
             has_overflown,
         } = self.watches.read();
+        files.iter().for_each(|id| self.outdate_scans(*id));
         let closed_here = std::mem::take(&mut self.unfinished.closed);
         for mount in Vec::from_iter(
             unmounted
@@ -292,9 +295,10 @@ impl Mirror {
     }
 
     /// Compares all that the replica knows of these files, and of the entries of the directories among them.
-    fn relist(&mut self, mut ids: Vec<NodeId>) {
+    pub(super) fn relist(&mut self, mut ids: Vec<NodeId>) {
         ids.sort_unstable();
         for dir in ids {
+            self.outdate_scans(dir);
             let known = self.listing(dir).map(|listing| {
                 (
                     listing.is_complete,
@@ -302,7 +306,11 @@ impl Mirror {
                 )
             });
             let (is_complete, mut names): (_, HashSet<_>) = known.unwrap_or_default();
-            if is_complete && let Ok(Some(present)) = self.read_names(dir, usize::MAX) {
+            if is_complete
+                && let Ok(Some(present)) = self
+                    .open_listing(dir)
+                    .and_then(|fd| read_names(fd, usize::MAX))
+            {
                 names.extend(present);
             }
             names

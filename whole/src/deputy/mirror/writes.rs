@@ -1,8 +1,9 @@
-//! The changes of content in a log. Here a job's bytes reach home's disk.
+//! The changes of content in a log. Here a job's bytes reach home's disk, while the mirror is not locked.
 
 use std::fs::File;
 use std::io::{Seek, Write};
 use std::os::unix::fs::FileExt;
+use std::sync::Arc;
 
 use replica::{NodeId, Seen};
 use rustix::fs::{FallocateFlags, OFlags};
@@ -12,9 +13,49 @@ use super::Mirror;
 use super::content::errno;
 use super::status::Status;
 
+/// A write that has begun.
+pub(super) struct Writing<'a> {
+    id: NodeId,
+    file: Arc<File>,
+    offset: u64,
+    is_append: bool,
+    data: &'a [u8],
+}
+
+/// What a write has left its file with.
+pub(super) struct Written {
+    /// Whether the bytes are at their offset. An append can land behind one of home's.
+    is_in_place: bool,
+    status: Option<Status>,
+}
+
+impl Writing<'_> {
+    /// Waits for the disk.
+    pub(super) fn write(&self) -> Result<Written> {
+        let mut file = &*self.file;
+        let is_in_place = if self.is_append {
+            rustix::fs::fcntl_setfl(file, OFlags::APPEND)?;
+            let end = file
+                .write_all(self.data)
+                .and_then(|()| file.stream_position());
+            rustix::fs::fcntl_setfl(file, OFlags::empty())?;
+            end.map_err(errno)? == self.offset.saturating_add(self.data.len() as u64)
+        } else {
+            file.write_all_at(self.data, self.offset).map_err(errno)?;
+            true
+        };
+        // Before the wait for the lock: otherwise a write of home in that time would count as the job's.
+        let status = Status::of(file).ok();
+        Ok(Written {
+            is_in_place,
+            status,
+        })
+    }
+}
+
 impl Mirror {
     /// Returns a file that is about to be written. `takes_any`: the write fits whatever home has written.
-    pub(super) fn writer(&mut self, file: Seen, takes_any: bool) -> Result<&File> {
+    pub(super) fn writer(&mut self, file: Seen, takes_any: bool) -> Result<&Arc<File>> {
         let id = file.node;
         match self.begin_change(id) {
             Err(Errno::STALE) => self.divert_content(file)?,
@@ -44,26 +85,49 @@ impl Mirror {
         self.unfinished.close(id);
     }
 
-    pub(super) fn append(&mut self, file: Seen, offset: u64, data: &[u8]) -> Result<()> {
-        let mut writer = self.writer(file, true)?;
-        rustix::fs::fcntl_setfl(writer, OFlags::APPEND)?;
-        let written = writer
-            .write_all(data)
-            .and_then(|()| writer.stream_position());
-        rustix::fs::fcntl_setfl(writer, OFlags::empty())?;
-        if written.map_err(errno)? != offset.saturating_add(data.len() as u64) {
+    pub(super) fn begin_write<'a>(
+        &mut self,
+        file: Seen,
+        (offset, is_append): (u64, bool),
+        data: &'a [u8],
+    ) -> Result<Writing<'a>> {
+        Ok(Writing {
+            id: file.node,
+            file: Arc::clone(self.writer(file, is_append)?),
+            offset,
+            is_append,
+            data,
+        })
+    }
+
+    pub(super) fn end_write(
+        &mut self,
+        writing: Writing<'_>,
+        written: Result<Written>,
+    ) -> Result<()> {
+        let id = writing.id;
+        // Again, because of the reads that have begun meanwhile.
+        self.note_written(id);
+        let Written {
+            is_in_place,
+            status,
+        } = written?;
+        if !is_in_place {
             // Home has appended, too. The replica's copy has the data in another place.
-            let known = self.known_mut(file.node)?;
+            let known = self.known_mut(id)?;
             known.epoch = known.epoch.wrapping_add(1);
             known.written = known.epoch;
-            self.unfinished.end(file.node);
-            self.refresh(file.node)?;
+            self.unfinished.end(id);
+            self.refresh(id)?;
+        } else if let Some(status) = status {
+            self.compare(id, &status);
+            self.end_change_of(id);
         }
         Ok(())
     }
 
     pub(super) fn punch(&mut self, file: Seen, offset: u64, bytes: u64) -> Result<()> {
-        let writer = self.writer(file, false)?;
+        let writer: &File = self.writer(file, false)?;
         match rustix::fs::fallocate(
             writer,
             FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
@@ -111,5 +175,50 @@ impl Mirror {
             Some(result) => result,
             None => self.open_to_sync(id)?.map_or(Ok(()), rustix::fs::fsync),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use replica::Change;
+
+    use super::super::log::apply;
+    use super::super::turns::Interleaved;
+    use super::*;
+    use crate::shared::journal::Journal;
+
+    /// Home writes the file while the job's first write waits for the lock, and another thread hears of it.
+    #[test]
+    fn a_write_of_home_right_behind_that_of_a_job_is_a_conflict() {
+        let home = tempfile::tempdir().unwrap();
+        let path = home.path().join("file");
+        std::fs::write(&path, "old").unwrap();
+        let (mut mirror, _) =
+            Mirror::new(home.path(), "host", Journal::new().unwrap(), None).unwrap();
+        let node = mirror.list_along("/file".as_ref()).unwrap();
+        let write = |data: &[u8]| Change::Write {
+            file: Seen { node, epoch: 0 },
+            offset: 0,
+            is_append: false,
+            data: data.to_vec().into(),
+        };
+        let between = |mirror: &mut Mirror| {
+            if std::fs::read(&path).unwrap() == b"one" {
+                std::fs::write(&path, "the user's").unwrap();
+                mirror.catch_up();
+            }
+        };
+        apply(
+            &mut Interleaved(&mut mirror, between),
+            vec![write(b"one"), write(b"two")],
+            2,
+            |_| Ok(()),
+        );
+        assert_eq!(std::fs::read(&path).unwrap(), b"the user's");
+        assert!(
+            std::fs::read(path.with_extension("conflict-host-1"))
+                .unwrap()
+                .starts_with(b"two")
+        );
     }
 }
