@@ -48,7 +48,8 @@ impl Deputy {
             }
             state.idle_since = None;
             if state.last_job == last_job || state.is_ending || state.lost.is_some() {
-                state.is_ending = true;
+                // A loss is no end on purpose: tasks start again after it.
+                state.is_ending |= state.lost.is_none();
                 return;
             }
         }
