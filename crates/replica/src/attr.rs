@@ -23,6 +23,14 @@ impl Time {
         nanos: 0,
     };
 
+    /// Whether a file system can show this time as `stored`. SMB keeps 100 ns, exFAT 10 ms, sshfs seconds, and FAT only
+    /// even ones.
+    pub fn is_stored_as(self, stored: Time) -> bool {
+        let (own, cut) = (self.nanos_after(Time::default()), self.nanos_after(stored));
+        let units = [1, 100, 1000, 10_000_000, 1_000_000_000, 2_000_000_000];
+        units.into_iter().any(|unit| own.rem_euclid(unit) == cut)
+    }
+
     /// Returns the nanoseconds by which this time is later than `other`.
     pub fn nanos_after(self, other: Time) -> i128 {
         let nanos = |time: Time| i128::from(time.seconds) * 1_000_000_000 + i128::from(time.nanos);
