@@ -87,6 +87,8 @@ pub enum Update {
     Diverted(NodeId),
     /// A file that the job has created has this inode number.
     Created(NodeId, u64),
+    /// A file that an attempt has created has got this mode.
+    NewMode(NodeId, u16),
     /// Home keeps a file that the job has written and then removed. It has this mtime there.
     Spared(NodeId, Time),
     /// A change of this file in the present batch has failed. The replica keeps the job's version.

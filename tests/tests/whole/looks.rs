@@ -73,3 +73,17 @@ END
     );
     assert_eq!(said, "same\n0\n");
 }
+
+#[test]
+fn new_files_have_the_modes_that_a_file_server_gives_them() {
+    let said = as_natively(
+        r#"mkdir server share; printf '#!/bin/sh\nexec /usr/lib/openssh/sftp-server -u 027\n' > sftp; chmod +x sftp
+        cat > script <<'END'
+sshfs -o ssh_command=$PWD/sftp,allow_other here:$PWD/server share
+$W sh -c 'cd share; for mask in 002 002 077; do umask $mask; n=$((n + 1)); : > f$n; mkdir d$n; stat -c %a f$n d$n; done'
+stat -c %a server/*; mosctl containers --end; umount -l share
+END
+        W=$W unshare -rm sh script | xargs"#,
+    );
+    assert_eq!(said, "640 750 640 750 600 700 750 750 700 640 640 600\n");
+}

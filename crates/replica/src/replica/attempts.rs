@@ -8,7 +8,7 @@ use std::collections::hash_map::Entry::Occupied;
 use foldhash::HashMap;
 
 use super::{Answer, Refusal, Replica};
-use crate::attr::Time;
+use crate::attr::{Kind, Time};
 use crate::log::Entry;
 use crate::messages::{Attempt, Change, Seq, Verdict};
 use crate::name::{NodeId, Place};
@@ -26,6 +26,8 @@ pub(super) struct Attempts {
     open: HashMap<Seq, (Attempt, Time)>,
     /// Each with the entry that brings the replica up to date, once the call has been repeated.
     results: HashMap<Caller, (Answer<()>, Option<Seq>)>,
+    /// The mode that home has given to a new file, by its mount, its kind and the mode that its call has asked for.
+    modes: HashMap<(u64, Kind, u16), u16>,
 }
 
 /// Whether home still has to hear of a change of names.
@@ -63,6 +65,29 @@ impl Replica {
         match *found.get_mut().1.get_or_insert(self.refresh) {
             refresh if refresh > self.log.applied => Err(Refusal::Await(refresh)),
             _ => found.remove().0.map(|()| true),
+        }
+    }
+
+    /// Gives a new file or directory the mode that the last one like it has got at home. Returns whether there was one.
+    /// The server of sshfs has a umask of its own, and FAT has one mode for all files.
+    pub(super) fn foresee_mode(&mut self, id: NodeId) -> Answer<bool> {
+        let attr = self.attr(id)?;
+        let Some(&mode) = self.attempts.modes.get(&(attr.mount, attr.kind, attr.mode)) else {
+            return Ok(false);
+        };
+        self.node_mut(id)?.attr.mode = mode;
+        Ok(true)
+    }
+
+    pub(super) fn learn_mode(&mut self, id: NodeId, mode: u16) {
+        let node = self.nodes.get_mut(&id);
+        if let Some(attr) = node.map(|node| &mut node.attr)
+            && matches!(attr.kind, Kind::File | Kind::Directory)
+        {
+            let asked = std::mem::replace(&mut attr.mode, mode);
+            self.attempts
+                .modes
+                .insert((attr.mount, attr.kind, asked), mode);
         }
     }
 

@@ -44,8 +44,7 @@ impl Replica {
         }
         self.check_free(place)?;
         let node = self.add_node(place.dir, (kind, mode), target, now)?;
-        let is_special = !matches!(kind, Kind::File | Kind::Directory);
-        if is_special && self.volume(place.dir)?.rules == Rules::Unknown
+        if self.volume(place.dir)?.rules == Rules::Unknown && !self.foresee_mode(node)?
             || self.may_be_lock(place, now)
         {
             let (place, mode, target) =

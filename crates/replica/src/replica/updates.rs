@@ -54,6 +54,7 @@ impl Replica {
                 node.into_iter()
                     .for_each(|node| node.edit().ino_at_home = Some(ino));
             }
+            Update::NewMode(id, mode) => self.learn_mode(id, mode),
             Update::Spared(id, mtime) => {
                 let node = self.nodes.get_mut(&id);
                 node.into_iter()

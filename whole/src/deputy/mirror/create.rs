@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::os::fd::OwnedFd;
 
-use replica::{Kind, Lock, NodeId, Place};
+use replica::{Kind, Lock, NodeId, Place, Update};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags};
 use rustix::io::{Errno, Result};
 
@@ -56,6 +56,11 @@ impl Mirror {
         }
         let status = self.status_at(&place)?.ok_or(Errno::NOENT)?;
         self.add(Some(id), &status);
+        self.updates.extend(
+            self.applying
+                .is_first
+                .then_some(Update::NewMode(id, status.mode)),
+        );
         self.set_entry(&place, Some(id));
         self.applying.changing.push(id);
         self.audit(id);
