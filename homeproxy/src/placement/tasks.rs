@@ -7,8 +7,10 @@ mod obstacles;
 
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
+use std::fs::File;
+use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -49,6 +51,8 @@ pub(super) struct Tasks {
     warming: HashMap<u32, u32>,
     /// The node of each process that stands for a task.
     away: HashMap<i32, u32>,
+    /// Their executables. A parent may remove one as soon as its spawn has returned.
+    executables: HashMap<i32, File>,
     /// Why the present program of a process stays at home, and why the next one will.
     kept: HashMap<i32, String>,
     returned: HashMap<i32, String>,
@@ -70,6 +74,7 @@ impl Tasks {
             lesser: Vec::new(),
             warming: HashMap::new(),
             away: HashMap::new(),
+            executables: HashMap::new(),
             kept: HashMap::new(),
             returned: HashMap::new(),
             tied: HashSet::new(),
@@ -123,6 +128,7 @@ impl Tasks {
 
     pub(super) fn forget(&mut self, pid: i32) {
         self.away.remove(&pid);
+        self.executables.remove(&pid);
         self.kept.remove(&pid);
         self.returned.remove(&pid);
         self.tied.remove(&pid);
@@ -296,7 +302,17 @@ impl Placement {
         if let Some(told) = &told {
             call.environment.clone_from(&told.environment);
         }
+        let is_script = call.arguments.len() < program.new.arguments.len();
+        let open = || {
+            File::options()
+                .read(true)
+                .custom_flags(libc::O_PATH)
+                .open(format!("/proc/{pid}/exe"))
+                .ok()
+        };
+        let executable = (!is_script).then(open).flatten();
         let task = Task {
+            executable: executable.as_ref().map(File::as_raw_fd),
             proxy: std::process::id().cast_signed(),
             container,
             threads: self
@@ -318,6 +334,7 @@ impl Placement {
         );
         if let Some(tasks) = self.tasks.as_mut().filter(|_| stands.is_ok()) {
             tasks.away.insert(pid, node);
+            tasks.executables.extend(executable.map(|file| (pid, file)));
             tasks.inputs.note(&program.new.arguments, decision.node);
             self.helpers.insert(pid);
         }

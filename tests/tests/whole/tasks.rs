@@ -165,6 +165,19 @@ fn a_task_with_an_illegal_instruction_starts_again_at_home() {
     assert_eq!(said, "home\n");
 }
 
+/// The deputy is stopped, so the host hears of the task only after the change.
+#[test]
+fn a_task_runs_its_program_even_if_that_is_gone_right_after_its_spawn() {
+    for change in ["rm program", "cp /bin/echo other; mv other program"] {
+        let said = printed(&format!(
+            r#"cp /usr/bin/python3 program; export -f halt; export X='print(where)'
+            job './program task; deputy=$(pgrep -o homenode-whole); halt $deputy; ./program task &
+                await "[[ \$(readlink /proc/$!/exe) = */mosexec ]]"; {change}; kill -CONT $deputy; wait $!; echo $?' | tail -n 3"#
+        ));
+        assert_eq!(said, "there\nhome\n0\n", "{change}");
+    }
+}
+
 #[test]
 fn a_task_takes_from_the_terminal_only_what_it_reads_and_hears_ctrl_c() {
     let said = printed(

@@ -111,6 +111,7 @@ impl Inheritance {
             is_confined: options.confined.is_some(),
             command: options.command.clone(),
             file: None,
+            executed: None,
             environment,
             directory: directory()?.into(),
             umask: proc_text::status_field(&status, "Umask:")

@@ -1,7 +1,9 @@
 //! mosexec as a home proxy starts it for `--tasks`: it stands for a task, or keeps a container for tasks.
 
 use std::ffi::{CString, OsStr, OsString};
+use std::fs::Metadata;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,13 +15,16 @@ use sys::limits;
 use super::inherit::Inheritance;
 use super::running::Job;
 use super::{Options, Wanted};
-use crate::shared::job::Work;
+use crate::shared::entries::mtime;
+use crate::shared::job::{NOT_FOUND, Work};
 use crate::shared::requests::{self, Reply};
 use crate::shared::untold;
 
 /// Attempts to reach the home proxy, which serves only a few at once, and the pause between them.
 const ATTEMPTS: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(2);
+
+const LOST_FILE: &str = "its file has been removed or replaced";
 
 fn options(work: Work, command: Vec<OsString>) -> Options {
     Options {
@@ -84,9 +89,14 @@ pub fn stand_for(task: &Task) -> anyhow::Result<i32> {
         .map(|name| nix::sys::prctl::set_name(&name));
     let descriptors = limits::get(0, limits::RLIMIT_NOFILE)?;
     let mut inheritance = Inheritance::take(&options, Some(task.threads));
+    let held = task
+        .executable
+        .map(|number| format!("/proc/{}/fd/{number}", task.proxy));
+    let executed = held.as_ref().and_then(|held| std::fs::metadata(held).ok());
     let end = match &mut inheritance {
         Ok(inheritance) => {
             inheritance.spec.file = Some(file.clone());
+            inheritance.spec.executed = executed.as_ref().map(|meta| (meta.len(), mtime(meta)));
             match run(task, &options, inheritance) {
                 Ok(code) => return Ok(code),
                 Err(end) => {
@@ -106,7 +116,21 @@ pub fn stand_for(task: &Task) -> anyhow::Result<i32> {
     };
     sys::exec::set_environment(strings(entries));
     limits::set(0, limits::RLIMIT_NOFILE, descriptors)?;
-    let error = sys::exec::replace_by(&file, &strings(options.command));
+    let command = strings(options.command);
+    let inode = |meta: &Metadata| (meta.dev(), meta.ino());
+    let is_lost = || {
+        executed
+            .as_ref()
+            .is_some_and(|own| !std::fs::metadata(&file).is_ok_and(|now| inode(&now) == inode(own)))
+    };
+    // By its name where possible: that becomes the name of the process.
+    let mut error = std::io::ErrorKind::NotFound.into();
+    if !is_lost() {
+        error = sys::exec::replace_by(&file, &command);
+    }
+    if let Some(held) = held.filter(|_| is_lost()) {
+        error = sys::exec::replace_by(held.as_ref(), &command);
+    }
     Err(error).with_context(|| format!("execute {} at home", file.display()))
 }
 
@@ -153,6 +177,15 @@ fn run(task: &Task, options: &Options, inheritance: &mut Inheritance) -> Result<
                 && !job.has_arrived
             {
                 return Err(End::Illegal);
+            } else if libc::WEXITSTATUS(status) == NOT_FOUND && inheritance.spec.has_lost_file() {
+                if !job.has_arrived {
+                    return Err(End::Refused(LOST_FILE.to_owned()));
+                }
+                let name = options.command.first().cloned().unwrap_or_default();
+                untold::say(&[format!(
+                    "{} may not have started: {LOST_FILE}",
+                    name.display()
+                )]);
             }
             inheritance.take_offsets(&outcome.exit.offsets);
             untold::say(&outcome.problems);

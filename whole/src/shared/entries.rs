@@ -1,6 +1,9 @@
 //! Entries of home's directories, for the deputy and for a job that fetches saved changes.
 
-use replica::{Kind, Name};
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt;
+
+use replica::{Kind, Name, Time};
 use rustix::fs::FileType;
 
 /// Most names that are tried for a conflicting file, and the bytes of its own name that they keep.
@@ -26,5 +29,12 @@ pub(crate) fn kind_of(file_type: FileType) -> Kind {
         FileType::CharacterDevice => Kind::CharDevice,
         FileType::BlockDevice => Kind::BlockDevice,
         FileType::RegularFile | FileType::Unknown => Kind::File,
+    }
+}
+
+pub(crate) fn mtime(meta: &Metadata) -> Time {
+    Time {
+        seconds: meta.mtime(),
+        nanos: meta.mtime_nsec() as u32,
     }
 }

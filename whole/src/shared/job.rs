@@ -18,6 +18,8 @@ pub(crate) const FILES_MAX: usize = 1024;
 
 /// The exit status if Homenode itself fails, as of env(1).
 pub(crate) const FAILED: i32 = 125;
+/// The exit status if the command is not found, as of env(1).
+pub(crate) const NOT_FOUND: i32 = 127;
 /// The exit status instead of 0 if home has not taken all changes: `EX_IOERR` of sysexits(3).
 pub(crate) const NOT_WRITTEN: i32 = 74;
 
@@ -53,6 +55,8 @@ pub struct Spec {
     pub command: Vec<OsString>,
     /// What a task executes. The first word of its command may be anything.
     pub file: Option<OsString>,
+    /// The size and the mtime of that file when home has executed it, unless it is a script.
+    pub executed: Option<(u64, replica::Time)>,
     pub environment: Vec<(OsString, OsString)>,
     pub directory: OsString,
     pub umask: u32,
@@ -79,6 +83,18 @@ impl Spec {
             .iter()
             .find(|(other, _)| other == name)
             .map(|(_, value)| value)
+    }
+
+    /// Whether a task's file has been removed or replaced since home has executed it.
+    pub(crate) fn has_lost_file(&self) -> bool {
+        self.file
+            .as_ref()
+            .zip(self.executed)
+            .is_some_and(|(file, (size, time))| {
+                !std::fs::metadata(file).is_ok_and(|meta| {
+                    meta.len() == size && super::entries::mtime(&meta).is_stored_as(time)
+                })
+            })
     }
 
     /// Returns the directories for temporary files.

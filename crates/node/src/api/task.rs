@@ -46,6 +46,8 @@ pub struct Task {
     pub proxy: i32,
     /// What the [keeper](Role::Keeper) calls the container.
     pub container: String,
+    /// The home proxy's descriptor of its executable. `None`: it is a script, which its interpreter opens by name.
+    pub executable: Option<i32>,
     /// The threads that a jobserver allows it there.
     pub threads: u32,
 }

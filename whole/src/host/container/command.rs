@@ -10,12 +10,11 @@ use sys::limits::{self, Limit};
 use sys::{process, signal_sets};
 
 use super::fetch::{self, Saved};
-use crate::shared::job::{FAILED, Spec, Work};
+use crate::shared::job::{FAILED, NOT_FOUND, Spec, Work};
 use crate::shared::workers::add_workers;
 
 /// As of env(1).
 const CANNOT_EXECUTE: i32 = 126;
-const NOT_FOUND: i32 = 127;
 
 /// Executes the command with these open `files`. Returns an exit code if that fails, or if the job is about `saved` changes.
 pub(crate) fn execute(mut spec: Spec, files: Vec<OwnedFd>, saved: &Saved) -> i32 {
@@ -45,7 +44,7 @@ pub(crate) fn execute(mut spec: Spec, files: Vec<OwnedFd>, saved: &Saved) -> i32
         return FAILED;
     }
     umask(Mode::from_bits_truncate(spec.umask));
-    for (resource, (soft, hard)) in (0..limits::KINDS).zip(spec.limits) {
+    for (resource, (soft, hard)) in (0..limits::KINDS).zip(spec.limits.iter().copied()) {
         // As under ssh, this machine's hard limits hold, too.
         let hard = limits::get(0, resource).map_or(hard, |own| own.hard.min(hard));
         let _ = limits::set(
@@ -67,14 +66,19 @@ pub(crate) fn execute(mut spec: Spec, files: Vec<OwnedFd>, saved: &Saved) -> i32
         return super::keeping::run();
     }
     let command = Vec::from_iter(
-        spec.command
+        std::mem::take(&mut spec.command)
             .into_iter()
             .filter_map(|word| CString::new(word.into_vec()).ok()),
     );
     let error = match &spec.file {
+        // Its mosexec still has the file, and starts it at home.
+        Some(_) if spec.has_lost_file() => return NOT_FOUND,
         Some(file) => sys::exec::replace_by(file, &command),
         None => sys::exec::replace(&command),
     };
+    if spec.has_lost_file() {
+        return NOT_FOUND;
+    }
     let errno = nix::errno::Errno::from_raw(error.raw_os_error().unwrap_or(libc::EINVAL));
     eprintln!(
         "mosexec: {}: {}",

@@ -19,7 +19,7 @@ use replica::{Kind, Time, is_shown_xattr};
 use rustix::fs::{AtFlags, CWD, FallocateFlags, FileType, Mode, XattrFlags};
 
 use crate::shared::clock::timestamps;
-use crate::shared::entries::{conflict_names, kind_of};
+use crate::shared::entries::{conflict_names, kind_of, mtime};
 
 /// What a replay has to tell.
 #[derive(Debug, Default)]
@@ -44,13 +44,6 @@ struct Replay<'a> {
     /// Paths that home has given to other files, and where the job's files are instead.
     diverted: Vec<(PathBuf, PathBuf)>,
     told: &'a mut Replayed,
-}
-
-fn mtime(meta: &Metadata) -> Time {
-    Time {
-        seconds: meta.mtime(),
-        nanos: meta.mtime_nsec() as u32,
-    }
 }
 
 fn kind(meta: &Metadata) -> Kind {
