@@ -169,3 +169,25 @@ pub struct Version {
     pub mtime: Time,
     pub ctime: Time,
 }
+
+#[test]
+fn a_time_is_only_rounded_down_to_a_unit() {
+    let time = |seconds, nanos| Time { seconds, nanos };
+    let is_stored = |(seconds, nanos)| time(7, 123_456_789).is_stored_as(time(seconds, nanos));
+    assert!(
+        [
+            (7, 123_456_789),
+            (7, 123_456_700),
+            (7, 120_000_000),
+            (7, 0),
+            (6, 0)
+        ]
+        .into_iter()
+        .all(is_stored)
+    );
+    assert!(
+        ![(8, 0), (5, 0), (7, 123_456_788), (6, 123_456_789)]
+            .into_iter()
+            .any(is_stored)
+    );
+}

@@ -255,14 +255,10 @@ fn a_fetch_gets_the_results_so_far_of_a_job_that_runs_on() {
     fetch_twice("true");
 }
 
-/// touch rounds as sshfs and FAT do.
+/// touch rounds as sshfs does.
 #[test]
 fn a_fetch_recognises_its_files_by_rounded_times() {
-    for seconds in [1, 2] {
-        fetch_twice(&format!(
-            "touch -d @$(($(stat -c %Y epoch) / {seconds} * {seconds})) epoch"
-        ));
-    }
+    fetch_twice("touch -d @$(stat -c %Y epoch) epoch");
 }
 
 /// Runs the commands `after_fetch` each time.
