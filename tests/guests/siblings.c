@@ -3,7 +3,7 @@
  * way, and later finds all as it has left them, in memory that behaves as private memory does.
  *
  * With an argument, pool N lists its workers in the file `N.pool`, and waits for the file `N.go`. With `shared` they also
- * have a page of shared memory.
+ * have a page of shared memory. While there is a file `hold`, no fourth worker is forked.
  */
 #include "guest.h"
 #include <sys/mman.h>
@@ -87,6 +87,10 @@ int main(int count, char **arguments)
             workers[n] = CHILD(close(go[1]); work(n, first, ready[1], go[0]));
             OKAY(close(ready[1]));
             EQUAL(read(ready[0], &(char){0}, 1), 1);
+            while (count > 1 && n == 2 && access("hold", F_OK) == 0) {
+                OKAY(close(OKAY(creat("held", 0600))));
+                usleep(20000);
+            }
         }
         if (count > 1) {
             FILE *list = fopen("list", "w");

@@ -77,6 +77,21 @@ fn so_do_workers_that_leave_their_shared_memory_behind() {
     assert_once(&pools(&Cluster::of(2, ""), "mosexec", "shared", commands));
 }
 
+/// The parent stays on the near host for a second after its first pool. If the next one takes longer to fork, the first
+/// workers come home with it, and there each has its own copy of all pages.
+#[test]
+fn so_do_workers_that_have_come_home_from_the_near_host() {
+    let first = r#"each --alone; touch hold
+        has_body() { for pid in $job $(pgrep -P $job); do grep -qs "^NSpid:.*[0-9].$pid$" /proc/[0-9]*/status && return; done; }
+        { until [ -e held ] && ! has_body; do sleep 0.1; done; rm hold; } &"#;
+    assert_once(&pools(
+        &Cluster::of(2, ""),
+        "mosexec",
+        "shared",
+        [first, "each --alone"],
+    ));
+}
+
 #[test]
 fn workers_that_have_been_home_again_still_share() {
     let twice = "each; for pid in $workers; do migrate $pid home; done; each";

@@ -35,6 +35,18 @@ impl Index {
         })
     }
 
+    /// Returns the index of the pages of `runs` in process `pid`.
+    ///
+    /// # Errors
+    /// The process has ended, or lacks one of them.
+    pub fn of_process(pid: i32, runs: &[PageRun]) -> io::Result<Index> {
+        let mut index = Index::new()?;
+        each_page(pid, runs, |start, page| {
+            index.insert(PageRun { start, count: 1 }, Some(page))
+        })?;
+        Ok(index)
+    }
+
     fn digest(&self, page: &[u8]) -> Option<Digest> {
         let nonce = Nonce::assume_unique_for_key([0; 12]);
         let tag = self
@@ -79,14 +91,7 @@ impl Index {
     /// The process has ended.
     pub fn equal_in_process(&self, pid: i32, runs: &[PageRun]) -> io::Result<Vec<PageRun>> {
         let (known, mut equal) = (page_runs::common(runs, &self.pages()), Vec::new());
-        let (mut source, mut addresses) = (Source::new(pid, &known), addresses(&known));
-        let mut contents = Vec::new();
-        while source.contents(&mut contents)? {
-            for (page, at) in contents.chunks_exact(PAGE).zip(&mut addresses) {
-                self.compare(at, page, &mut equal);
-            }
-            contents.clear();
-        }
+        each_page(pid, &known, |at, page| self.compare(at, page, &mut equal))?;
         Ok(equal)
     }
 
@@ -116,6 +121,19 @@ pub fn sample(runs: &[PageRun], count: u64) -> Vec<PageRun> {
     let distance = (page_runs::bytes(runs) / PAGE_BYTES / count) as usize | 1;
     let page = |start| PageRun { start, count: 1 };
     addresses(runs).step_by(distance).map(page).collect()
+}
+
+/// Has `visit` see the address and the content of each page of `runs` in process `pid`.
+fn each_page(pid: i32, runs: &[PageRun], mut visit: impl FnMut(u64, &[u8])) -> io::Result<()> {
+    let (mut source, mut addresses) = (Source::new(pid, runs), addresses(runs));
+    let mut contents = Vec::new();
+    while source.contents(&mut contents)? {
+        for (page, at) in contents.chunks_exact(PAGE).zip(&mut addresses) {
+            visit(at, page);
+        }
+        contents.clear();
+    }
+    Ok(())
 }
 
 fn addresses(runs: &[PageRun]) -> impl Iterator<Item = u64> {

@@ -1,7 +1,8 @@
 //! Families: the processes that were forked from one run of a program, and so may have pages in common.
 
-use image::page_runs::{bytes, without};
+use image::page_runs::{bytes, common, united, without};
 use image::postcopy::source::Source;
+use image::schema::{PAGE_BYTES, PageRun};
 use image::template::Written;
 use node::supervisor_process;
 use paging::template::{Index, sample};
@@ -31,32 +32,59 @@ impl Family {
         Some(Family([code?, heap?, stack?]))
     }
 
-    /// Whether process `pid` has two relatives or more. Of a family of two, one stays at home as a rule.
-    fn is_large(self, pid: i32) -> bool {
+    /// Returns some relatives of process `pid`: its parent first, and then the youngest, who are the last to leave.
+    fn relatives(self, pid: i32) -> Vec<i32> {
         let parent = kin::parent(pid);
         let children = [parent, pid].map(|of| supervisor_process::children(of.cast_unsigned()));
         let all = children.concat().into_iter().map(u32::cast_signed);
         let is_relative = |other: &i32| *other != pid && Family::of(*other) == Some(self);
-        all.chain([parent]).filter(is_relative).nth(1).is_some()
+        all.chain([parent])
+            .rev()
+            .filter(is_relative)
+            .take(2)
+            .collect()
     }
 
-    /// Returns the memory that process `pid` shares with its relatives, if at least `bytes_min` of it, and one `part` in so many of
-    /// the process, are not `known` to its next host.
+    /// Returns the memory that process `pid` has in common with its relatives, if at least `bytes_min` of it, and one `part`
+    /// in so many of the process, are not `known` to its next host.
     pub(super) fn common_memory(
         self,
         pid: i32,
         known: Option<&Index>,
         (bytes_min, part): (u64, u64),
     ) -> Option<Written> {
-        let own = self.is_large(pid).then(|| Written::by(pid).ok())??;
-        let pages = own.inherited(pid).ok()?;
-        let mut new_bytes = bytes(&pages);
-        if let Some(known) = known {
-            let sampled = sample(&pages, SAMPLE_PAGES);
-            let new = without(&sampled, &known.equal_in_process(pid, &sampled).ok()?);
-            new_bytes = new_bytes.checked_div(bytes(&sampled))? * bytes(&new);
-        }
-        (new_bytes >= bytes_min.max(bytes(&own.pages) / part)).then_some(Written { pages, ..own })
+        // Of a family of two, one stays at home as a rule.
+        let relatives = Some(self.relatives(pid)).filter(|all| all.len() > 1)?;
+        let own = Written::by(pid).ok()?;
+        let enough = bytes_min.max(bytes(&own.pages) / part);
+        // Estimates the bytes of `pages` that the host lacks, and that are `wanted`.
+        let new_bytes =
+            |pages: &[PageRun], wanted: &dyn Fn(Vec<PageRun>) -> Option<Vec<PageRun>>| {
+                let sampled = sample(pages, SAMPLE_PAGES);
+                let old = known.map(|known| known.equal_in_process(pid, &sampled));
+                let new = without(&sampled, &old.transpose().ok()?.unwrap_or_default());
+                (bytes(pages) * (bytes(&wanted(new)?) / PAGE_BYTES))
+                    .checked_div(bytes(&sampled) / PAGE_BYTES)
+            };
+        let inherited = own.inherited(pid).ok()?;
+        // A process that has come home shares no page any more, but most are still equal.
+        let unshared = without(&own.pages, &inherited);
+        let copies_of = |relative: &i32| {
+            let both = common(&unshared, &Written::by(*relative).ok()?.pages);
+            let equal = |runs: Vec<PageRun>| {
+                Index::of_process(*relative, &runs)
+                    .ok()?
+                    .equal_in_process(pid, &runs)
+                    .ok()
+            };
+            (bytes(&both) >= enough && new_bytes(&both, &equal)? >= enough).then(|| equal(both))?
+        };
+        let copies = (bytes(&unshared) >= enough).then(|| relatives.iter().find_map(copies_of));
+        let pages = match copies.flatten() {
+            Some(copies) => united(&inherited, &copies),
+            None => (new_bytes(&inherited, &Some)? >= enough).then_some(inherited)?,
+        };
+        Some(Written { pages, ..own })
     }
 }
 
