@@ -122,27 +122,28 @@ fn a_kind_stays_whose_first_run_has_shared_memory_or_leaves_a_daemon() {
 
 #[test]
 fn a_task_of_a_lost_host_starts_again_unless_something_of_it_has_arrived() {
-    lose_the_host("true");
+    lose_the_host("kill -9 $runtime");
 }
 
-/// strace holds the deputy's threads that serve the tasks, so all others see the loss first.
+/// strace holds the deputy's threads that serve the tasks, until the deputy has stopped taking jobs.
 #[test]
 fn so_does_a_task_that_hears_of_the_loss_late() {
     lose_the_host(
-        r#"threads=$(ps -Lo tid,comm -p $(pgrep -o homenode-whole) | awk "/client/ { print \$1 }")
-        setsid -f strace -p "$threads" -o /dev/null -e inject=futex:delay_exit=300ms 2> attached
-        await "[ \$(grep -c attached attached) = $(wc -w <<< $threads) ]""#,
+        r#"named() { ps -Lo tid,comm -p $(pgrep -o homenode-whole) | awk -v name=$1 '$2 == name { print $1 }'; }
+        strace -p "$(named client)" -o /dev/null -e inject=futex:delay_exit=1000s 2> attached & tracer=$!; disown
+        await '[ "$(grep -sc attached attached)" = $(named client | wc -l) ]'
+        kill -9 $runtime; await '[ -z "$(named accept)" ]'; kill -9 $tracer"#,
     );
 }
 
-/// Runs the commands `before_loss` outside the job, when all tasks are on the host.
-fn lose_the_host(before_loss: &str) {
+/// Runs the `commands` outside the job, when all tasks are on the host.
+fn lose_the_host(commands: &str) {
     let said = run(&format!(
         r#"{TASK}export PAUSE='
 if where == "there":
     import ctypes; ctypes.CDLL(None).prctl(15, b"paused"); time.sleep(99)
 print(where, os.environ["N"], flush=True)'
-        {{ await '[ $(pgrep -cx paused) = 3 -a -s printed ]'; {before_loss}; kill -9 $(pgrep -o homenode-runtim); }} &
+        {{ await '[ $(pgrep -cx paused) = 3 -a -s printed ]'; runtime=$(pgrep -o homenode-runtim); {commands}; }} &
         job 'echo input | N=clean X="import tempfile; os.fsync(tempfile.mkstemp()[0])$PAUSE; print(input())" ./task > clean & a=$!
             N=wrote X="f = open(\"log\", \"a\"); f.write(\"line\"); f.flush(); os.fsync(f)$PAUSE" ./task & b=$!
             N=printed X="print(where, flush=True)$PAUSE" ./task > printed & c=$!
