@@ -181,6 +181,17 @@ fn undo_interpreter(pid: i32, new: &NewProgram, call: &mut Invocation) -> Option
     Some(file)
 }
 
+/// Opens the executable of process `pid`, for reading if it may: only then does a file server keep it.
+fn hold_executable(pid: i32) -> Option<File> {
+    let open = |flags| {
+        File::options()
+            .read(true)
+            .custom_flags(flags)
+            .open(format!("/proc/{pid}/exe"))
+    };
+    open(0).or_else(|_| open(libc::O_PATH)).ok()
+}
+
 /// Returns the invocation of the mosexec that stands for a `task`.
 fn for_mosexec(task: Task, file: &[u8], call: Invocation) -> Invocation {
     let variable = |name: &str, value: &[u8]| [name.as_bytes(), b"=", value].concat();
@@ -303,14 +314,7 @@ impl Placement {
             call.environment.clone_from(&told.environment);
         }
         let is_script = call.arguments.len() < program.new.arguments.len();
-        let open = || {
-            File::options()
-                .read(true)
-                .custom_flags(libc::O_PATH)
-                .open(format!("/proc/{pid}/exe"))
-                .ok()
-        };
-        let executable = (!is_script).then(open).flatten();
+        let executable = (!is_script).then(|| hold_executable(pid)).flatten();
         let task = Task {
             executable: executable.as_ref().map(File::as_raw_fd),
             proxy: std::process::id().cast_signed(),
@@ -397,6 +401,10 @@ impl Placement {
     }
 
     fn account_for(&mut self, pid: i32, node: u32, used: &Used) {
+        // Before its parent hears of the end: on NFS an open file keeps its directory from being removed.
+        self.tasks
+            .as_mut()
+            .map(|tasks| tasks.executables.remove(&pid));
         let spent = Spent::of_rusage(used.usage);
         self.accounts.used(pid, spent);
         self.journal
