@@ -35,7 +35,7 @@ fn a_runtime_that_is_slow_after_its_kill_dates_back_no_finished_file() {
 fn kill_the_deputy_and_fetch(before_kill: &str) {
     let said = run(&format!(
         r#"{PAUSE}mkdir old; echo 1 > old/kept; echo 2 > gone; echo 3 > both; seq 50000 > long; cp long expected; echo end >> expected
-        pause 'mv ready moved; cp moved ready; rm moved; ls old > /dev/null; sleep 0; kill -STOP $$
+        pause 'mv ready moved; cp moved ready; rm moved; sync ready; ls old > /dev/null; sleep 0; kill -STOP $$
             mv old new; rm gone; echo job > both; echo end >> long; echo made > new/made; exec 3> half; echo part >&3; exec sleep 1000'
         halt $deputy; kill -CONT $inner; await 'pgrep -f "^sleep 1000" > /dev/null'; {before_kill}
         kill -9 $deputy; kill -CONT $job
