@@ -252,23 +252,12 @@ fn a_lost_job_removes_its_incomplete_targets() {
 
 #[test]
 fn a_fetch_gets_the_results_so_far_of_a_job_that_runs_on() {
-    fetch_twice("true");
-}
-
-/// touch rounds as sshfs does.
-#[test]
-fn a_fetch_recognises_its_files_by_rounded_times() {
-    fetch_twice("touch -d @$(stat -c %Y epoch) epoch");
-}
-
-/// Runs the commands `after_fetch` each time.
-fn fetch_twice(after_fetch: &str) {
     let said = run(&format!(
         r#"{PAUSE}pause 'kill -STOP $$; echo 1 > epoch; kill -STOP $$; echo 2 > epoch; kill -STOP $$; sleep 1000'
         halt $deputy
         for _ in 1 2; do
             kill -CONT $inner; sleep 0.2; await 'grep -q "^State:.T" /proc/$inner/status'
-            $W --host-timeout 1h --fetch 2>&1 | grep -c 'still runs'; cat epoch*; {after_fetch}
+            $W --host-timeout 1h --fetch 2>&1 | grep -c 'still runs'; cat epoch*
         done; kill -9 $deputy; kill -CONT $job; wait 2> /dev/null"#
     ));
     assert_eq!(said.stdout, "1\n1\n1\n2\n", "{said:?}");

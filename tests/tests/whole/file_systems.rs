@@ -92,6 +92,8 @@ fn campaign_on_sshfs() {
             "mounts::files_that_home_lacks",
             // Its times are whole seconds, so the native run of make goes wrong.
             "files::a_build_is_right",
+            // So a fetch cannot tell the file of an earlier one from the user's, and keeps both.
+            "crashes::a_fetch_gets_the_results_so_far",
             // No host keeps its contents, and its times hide a write through a mapping.
             "scale::",
             // Home holds its new files open only on local file systems.

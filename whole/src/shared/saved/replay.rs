@@ -56,13 +56,8 @@ fn find(path: &Path) -> Option<Metadata> {
 
 fn is_recognised(path: &Path, marks: &Marks) -> bool {
     let is_unchanged = |meta: &Metadata| match marks.kind {
-        Kind::File => {
-            mtime(meta) == Time::DATED_BACK
-                || marks
-                    .mtimes
-                    .iter()
-                    .any(|time| time.is_stored_as(mtime(meta)))
-        }
+        // A time that a file system has rounded proves nothing: the user may have written in that second, too.
+        Kind::File => mtime(meta) == Time::DATED_BACK || marks.mtimes.contains(&mtime(meta)),
         _ => is_alike(path, marks),
     };
     find(path).is_some_and(|meta| {
@@ -78,7 +73,6 @@ fn is_alike(path: &Path, marks: &Marks) -> bool {
         && target.as_os_str().as_bytes() == *marks.target
 }
 
-/// A time that has been rounded proves nothing here: an earlier content may have the same.
 fn is_complete(meta: &Metadata, outcome: &Outcome) -> bool {
     let found = (kind(meta), meta.size(), mtime(meta));
     found == (outcome.marks.kind, outcome.size, outcome.mtime) && outcome.mtime != Time::DATED_BACK

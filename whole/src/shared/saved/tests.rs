@@ -44,3 +44,18 @@ fn a_file_that_is_cut_short_changes_nothing() {
     }
     assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
 }
+
+#[test]
+fn a_file_that_the_user_has_written_in_the_same_second_stays() {
+    let root = tempfile::tempdir().unwrap();
+    let path = root.path().join("dir/file");
+    fetch(VERSION_1, root.path());
+    fs::write(&path, "user's").unwrap();
+    let rounded = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1000);
+    fs::File::open(&path)
+        .unwrap()
+        .set_modified(rounded)
+        .unwrap();
+    assert_eq!(fetch(VERSION_1, root.path()).conflicts.len(), 1);
+    assert_eq!(fs::read(&path).unwrap(), b"user's");
+}
