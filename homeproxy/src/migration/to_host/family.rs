@@ -45,8 +45,8 @@ impl Family {
             .collect()
     }
 
-    /// Returns the memory that process `pid` has in common with its relatives, if at least `bytes_min` of it, and one `part`
-    /// in so many of the process, are not `known` to its next host.
+    /// Returns the memory that process `pid` has in common with its relatives, if at least `bytes_min` of it, and one
+    /// `part` in so many of the process, are not `known` to its next host.
     pub(super) fn common_memory(
         self,
         pid: i32,
