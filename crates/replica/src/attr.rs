@@ -23,6 +23,14 @@ impl Time {
         nanos: 0,
     };
 
+    /// Whether a file system can show this time as `stored`. SMB keeps 100 ns, exFAT 10 ms, sshfs seconds, and FAT only
+    /// even ones.
+    pub fn is_stored_as(self, stored: Time) -> bool {
+        let (own, cut) = (self.nanos_after(Time::default()), self.nanos_after(stored));
+        let units = [1, 100, 1000, 10_000_000, 1_000_000_000, 2_000_000_000];
+        units.into_iter().any(|unit| own.rem_euclid(unit) == cut)
+    }
+
     /// Returns the nanoseconds by which this time is later than `other`.
     pub fn nanos_after(self, other: Time) -> i128 {
         let nanos = |time: Time| i128::from(time.seconds) * 1_000_000_000 + i128::from(time.nanos);
@@ -160,4 +168,26 @@ pub struct Version {
     pub size: u64,
     pub mtime: Time,
     pub ctime: Time,
+}
+
+#[test]
+fn a_time_is_only_rounded_down_to_a_unit() {
+    let time = |seconds, nanos| Time { seconds, nanos };
+    let is_stored = |(seconds, nanos)| time(7, 123_456_789).is_stored_as(time(seconds, nanos));
+    assert!(
+        [
+            (7, 123_456_789),
+            (7, 123_456_700),
+            (7, 120_000_000),
+            (7, 0),
+            (6, 0)
+        ]
+        .into_iter()
+        .all(is_stored)
+    );
+    assert!(
+        ![(8, 0), (5, 0), (7, 123_456_788), (6, 123_456_789)]
+            .into_iter()
+            .any(is_stored)
+    );
 }

@@ -122,15 +122,31 @@ fn a_kind_stays_whose_first_run_has_shared_memory_or_leaves_a_daemon() {
 
 #[test]
 fn a_task_of_a_lost_host_starts_again_unless_something_of_it_has_arrived() {
+    lose_the_host("kill -9 $runtime");
+}
+
+/// strace holds the deputy's threads that serve the tasks, until the deputy has stopped taking jobs.
+#[test]
+fn so_does_a_task_that_hears_of_the_loss_late() {
+    lose_the_host(
+        r#"named() { ps -Lo tid,comm -p $(pgrep -o homenode-whole) | awk -v name=$1 '$2 == name { print $1 }'; }
+        strace -p "$(named client)" -o /dev/null -e inject=futex:delay_exit=1000s 2> attached & tracer=$!; disown
+        await '[ "$(grep -sc attached attached)" = $(named client | wc -l) ]'
+        kill -9 $runtime; await '[ -z "$(named accept)" ]'; kill -9 $tracer"#,
+    );
+}
+
+/// Runs the `commands` outside the job, when all tasks are on the host.
+fn lose_the_host(commands: &str) {
     let said = run(&format!(
         r#"{TASK}export PAUSE='
 if where == "there":
     import ctypes; ctypes.CDLL(None).prctl(15, b"paused"); time.sleep(99)
 print(where, os.environ["N"], flush=True)'
+        {{ await '[ $(pgrep -cx paused) = 3 -a -s printed ]'; runtime=$(pgrep -o homenode-runtim); {commands}; }} &
         job 'echo input | N=clean X="import tempfile; os.fsync(tempfile.mkstemp()[0])$PAUSE; print(input())" ./task > clean & a=$!
             N=wrote X="f = open(\"log\", \"a\"); f.write(\"line\"); f.flush(); os.fsync(f)$PAUSE" ./task & b=$!
             N=printed X="print(where, flush=True)$PAUSE" ./task > printed & c=$!
-            await "[ \$(pgrep -cx paused) = 3 -a -s printed ]"; kill -9 $(pgrep -o homenode-runtim)
             for pid in $a $b $c; do wait $pid; echo $?; done; cat clean log printed'; {NOTHING_LEFT}"#
     ));
     assert_eq!(
@@ -148,6 +164,19 @@ fn a_task_with_an_illegal_instruction_starts_again_at_home() {
     let said =
         printed(r#"job "X='where == \"there\" and os.kill(os.getpid(), 4); print(where)' ./task""#);
     assert_eq!(said, "home\n");
+}
+
+/// The deputy is stopped, so the host hears of the task only after the change.
+#[test]
+fn a_task_runs_its_program_even_if_that_is_gone_right_after_its_spawn() {
+    for change in ["rm program", "cp /bin/echo other; mv other program"] {
+        let said = printed(&format!(
+            r#"cp /usr/bin/python3 program; export -f halt; export X='print(where)'
+            job './program task; deputy=$(pgrep -o homenode-whole); halt $deputy; ./program task &
+                await "[[ \$(readlink /proc/$!/exe) = */mosexec ]]"; {change}; kill -CONT $deputy; wait $!; echo $?' | tail -n 3"#
+        ));
+        assert_eq!(said, "there\nhome\n0\n", "{change}");
+    }
 }
 
 #[test]

@@ -48,7 +48,8 @@ impl Deputy {
             }
             state.idle_since = None;
             if state.last_job == last_job || state.is_ending || state.lost.is_some() {
-                state.is_ending = true;
+                // A loss is no end on purpose: tasks start again after it.
+                state.is_ending |= state.lost.is_none();
                 return;
             }
         }
@@ -80,6 +81,6 @@ impl Deputy {
         let streams = Vec::from_iter(lock(&self.state).streams.values().cloned());
         stream::await_last_bytes(&streams, LAST_BYTES_WITHIN);
         // A batch that is being applied leaves no file that looks finished.
-        std::mem::forget(lock(&self.mirror));
+        std::mem::forget((lock(&self.batch), lock(&self.mirror)));
     }
 }

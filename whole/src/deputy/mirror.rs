@@ -14,16 +14,18 @@ mod create;
 mod durability;
 mod events;
 mod failures;
-mod listing;
+pub(crate) mod listing;
 mod locate;
 mod locks;
-mod log;
+pub(crate) mod log;
 mod mounts;
 mod names;
 mod reads;
+mod scans;
 mod sockets;
 mod ssh;
 mod status;
+pub(crate) mod turns;
 mod unfinished;
 mod versions;
 mod watch;
@@ -92,6 +94,8 @@ struct Listing {
     lends: Lends,
     /// Requests for it.
     misses: u32,
+    /// See [`Mirror::outdate_scans`].
+    revision: u32,
 }
 
 #[derive(Default, Clone, Copy, PartialEq, Eq)]

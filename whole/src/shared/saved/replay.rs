@@ -19,7 +19,7 @@ use replica::{Kind, Time, is_shown_xattr};
 use rustix::fs::{AtFlags, CWD, FallocateFlags, FileType, Mode, XattrFlags};
 
 use crate::shared::clock::timestamps;
-use crate::shared::entries::{conflict_names, kind_of};
+use crate::shared::entries::{conflict_names, kind_of, mtime};
 
 /// What a replay has to tell.
 #[derive(Debug, Default)]
@@ -48,13 +48,6 @@ struct Replay<'a> {
     told: &'a mut Replayed,
 }
 
-fn mtime(meta: &Metadata) -> Time {
-    Time {
-        seconds: meta.mtime(),
-        nanos: meta.mtime_nsec() as u32,
-    }
-}
-
 fn kind(meta: &Metadata) -> Kind {
     kind_of(FileType::from_raw_mode(meta.mode()))
 }
@@ -65,6 +58,7 @@ fn find(path: &Path) -> Option<Metadata> {
 
 fn is_recognised(path: &Path, marks: &Marks) -> bool {
     let is_unchanged = |meta: &Metadata| match marks.kind {
+        // A time that a file system has rounded proves nothing: the user may have written in that second, too.
         Kind::File => mtime(meta) == Time::DATED_BACK || marks.mtimes.contains(&mtime(meta)),
         _ => is_alike(path, marks),
     };
