@@ -27,6 +27,9 @@ const DEPARTS_WITHIN: Duration = Duration::from_secs(10);
 /// Longest time without any progress after which a process in transit is no longer waited for.
 const COMES_WITHIN: Duration = Duration::from_secs(600);
 
+/// Time between two rounds of samples that never counts as a pause of the sampler.
+const INTERVAL_USUAL: Duration = Duration::from_secs(2);
+
 /// How long it takes until an eviction has freed memory.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Foresight {
@@ -107,6 +110,8 @@ pub struct Footprints {
     come: u64,
     /// Time of that round, and whether anything was in transit then.
     looked: Option<(Duration, bool)>,
+    /// Time that is expected until the next round.
+    interval: Duration,
     /// Arrived bytes, and the seconds in which they arrived; older measurements count less.
     pace: (f64, f64),
 }
@@ -184,7 +189,10 @@ impl Footprints {
 
     /// Ends a round of samples: forgets all processes that do not live. A process that ended in
     /// transit has no memory anywhere.
-    pub fn looked(&mut self, lives: impl Fn(u64) -> bool, now: Duration) {
+    ///
+    /// Returns the time that is expected until the next round. That at most doubles in a round: one long gap is a pause
+    /// of the sampler, as by SIGSTOP, and tells neither when the next round comes nor how fast memory moves.
+    pub fn looked(&mut self, lives: impl Fn(u64) -> bool, now: Duration) -> Duration {
         self.known.retain(|process, _| lives(*process));
         self.past
             .retain(|way| way.over.is_some() && !way.is_old(now));
@@ -200,15 +208,17 @@ impl Footprints {
         }
         let is_busy = self.ways().any(|way| way.over.is_none());
         let come = std::mem::take(&mut self.come) as f64;
-        if let Some((before, was_busy)) = self.looked
-            && (was_busy || come > 0.0)
-        {
-            let passed = now.saturating_sub(before).as_secs_f64();
-            let kept = 0.5_f64.powf(passed / PACE_HALVES_SECONDS);
-            let (bytes, seconds) = self.pace;
-            self.pace = (kept * bytes + come, kept * seconds + passed);
+        if let Some((before, was_busy)) = self.looked.replace((now, is_busy)) {
+            let gap = now.saturating_sub(before);
+            self.interval = gap.min(INTERVAL_USUAL.max(2 * self.interval));
+            if gap == self.interval && (was_busy || come > 0.0) {
+                let passed = gap.as_secs_f64();
+                let kept = 0.5_f64.powf(passed / PACE_HALVES_SECONDS);
+                let (bytes, seconds) = self.pace;
+                self.pace = (kept * bytes + come, kept * seconds + passed);
+            }
         }
-        self.looked = Some((now, is_busy));
+        self.interval
     }
 
     /// Growth of a process in bytes a second, measured while it is not in transit.

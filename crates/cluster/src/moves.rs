@@ -29,7 +29,6 @@ pub struct Moves {
     /// The processes whose orders are being carried out, and those that could not move.
     under_way: BTreeSet<u64>,
     backoffs: BTreeMap<u64, Backoff>,
-    last_round: Duration,
 }
 
 impl Moves {
@@ -43,7 +42,8 @@ impl Moves {
         &self.prints
     }
 
-    /// Ends a round of samples, and tells the `foresight` how fast memory moves. Returns the time since the last round.
+    /// Ends a round of samples, and tells the `foresight` how fast memory moves. Returns the time that is expected
+    /// until the next round.
     pub fn end_round(
         &mut self,
         lives: impl Fn(u64) -> bool,
@@ -51,9 +51,9 @@ impl Moves {
         now: Duration,
     ) -> Duration {
         self.backoffs.retain(|process, _| lives(*process));
-        self.prints.looked(lives, now);
+        let interval = self.prints.looked(lives, now);
         foresight.follows(self.prints.pace());
-        now.saturating_sub(std::mem::replace(&mut self.last_round, now))
+        interval
     }
 
     /// Counts the memory in transit to a node as if it had arrived. Do this anew after each order.
@@ -116,9 +116,64 @@ impl Moves {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::evictions::tests::resident;
+    use crate::link::Link;
     use crate::load::Load;
 
     const MIB: u64 = 1 << 20;
+    const HERE: NodeId = NodeId(1);
+    const THERE: NodeId = NodeId(2);
+
+    /// Ends a round as a daemon does, on a node with 21 GiB free of which a burst takes 400 MiB a second. Returns the
+    /// number of orders.
+    fn round(moves: &mut Moves, now: Duration) -> usize {
+        let mut foresight = Foresight::default();
+        foresight.reaction += moves.end_round(|_| true, &mut foresight, now).as_secs_f64();
+        let here = Known {
+            load: Load {
+                memory_free: (21 << 10) * MIB,
+                memory_growth: (400 * MIB) as f32,
+                ..Load::idle(HERE, (24 << 10) * MIB)
+            },
+            taken: now - Duration::from_millis(300),
+        };
+        let there = Known {
+            load: Load::idle(THERE, (256 << 10) * MIB),
+            taken: now,
+        };
+        let view = View {
+            here,
+            others: &[there],
+            links: &Link::LOOPBACK,
+            now,
+        };
+        moves.decide(&view, &[resident(10, 1)], foresight).len()
+    }
+
+    #[test]
+    fn a_pause_of_the_sampler_evicts_nothing_but_samples_that_stay_late_do() {
+        let mut moves = Moves::default();
+        let mut at = |seconds| round(&mut moves, Duration::from_secs(seconds));
+        assert_eq!([1, 2, 62, 63, 123, 124].map(&mut at), [0; 6]);
+        let late = [184, 244, 304, 364, 424, 484, 544].map(&mut at);
+        assert_eq!(late.last(), Some(&1), "memory would not last for a round");
+    }
+
+    #[test]
+    fn a_move_that_has_ended_during_a_pause_does_not_seem_slow() {
+        let (mut moves, at) = (Moves::default(), Duration::from_secs);
+        let seen = |here| Seen {
+            here,
+            moving: false,
+            memory: 60 * MIB,
+        };
+        moves.see(7, seen(HERE), at(1));
+        moves.depart(7, THERE, at(1));
+        assert_eq!(round(&mut moves, at(1)), 0);
+        moves.see(7, seen(THERE), at(61));
+        assert_eq!(round(&mut moves, at(61)), 0);
+        assert_eq!(moves.footprints().pace(), None);
+    }
 
     /// Two nodes that are short in the same round do not both count on the room of a third.
     #[test]
