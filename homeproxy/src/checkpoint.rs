@@ -18,6 +18,7 @@ mod sandbox;
 mod saver;
 mod saving;
 mod segments;
+mod set_aside;
 pub(crate) mod spool;
 mod take;
 mod temporary;

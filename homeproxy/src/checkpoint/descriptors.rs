@@ -4,6 +4,7 @@ pub(crate) mod events;
 pub(crate) mod pipes;
 pub(crate) mod pseudo_terminals;
 pub(crate) mod regular_files;
+pub(crate) mod seals;
 pub(crate) mod sockets;
 
 use std::collections::HashMap;
@@ -15,7 +16,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 
 use anyhow::{Context, bail, ensure};
 use image::checkpoint::schema::{
-    DEVICES, Descriptor, FileLock, LockKind, OpenFile, SignalDriven, Target, Watch,
+    DEVICES, Descriptor, FileLock, LockKind, OpenFile, SignalDriven, SocketOption, Target, Watch,
 };
 use sys::proc_text::fdinfo::{FdInfo, Interest, Lock};
 use sys::signal_driven::{self, F_OWNER_PID, F_OWNER_TID};
@@ -243,6 +244,7 @@ pub(super) struct OpenFiles {
     pub(super) pairs: Pairs,
     pub(super) connections: Connections,
     pub(super) signal_driven: Vec<SignalDriven>,
+    pub(super) socket_options: Vec<(u32, Vec<SocketOption>)>,
     /// Processes that descriptors refer to, with the names of those.
     pub(super) referred: Vec<(i32, String)>,
 }
@@ -282,6 +284,11 @@ impl OpenFiles {
         }
         if found.has(libc::O_ASYNC) && !matches!(kind, Kind::Inherited(_)) {
             self.add_signal_driven(&found, descriptor.open)?;
+        }
+        if let Kind::Socket(_) = kind {
+            let options = sockets::options::of(&duplicate(found.pid, found.number)?);
+            let options = options.with_context(|| found.name())?;
+            self.socket_options.push((descriptor.open, options));
         }
         let target = self.target(&found, kind).with_context(|| found.name())?;
         self.open.push(OpenFile {

@@ -26,12 +26,14 @@ use nix::sys::epoll::{Epoll, EpollCreateFlags};
 use sys::segments::Attached;
 
 use super::descriptors::Found;
-use super::descriptors::sockets::{datagrams, endpoints, tcp, unix};
+use super::descriptors::sockets::{datagrams, endpoints, options, tcp, unix};
 use super::descriptors::{events, pipes, pseudo_terminals, regular_files};
 use super::home_state::Stat;
+use super::set_aside::SetAside;
 use super::{as_path, duplicate, link_to, owners, segments, shown, temporary};
 use crate::hosts::Host;
 use crate::job::Job;
+use crate::user_message;
 
 /// Flags that are set when a file is opened again; the others act only at the first opening.
 const KEPT_FLAGS: i32 = libc::O_APPEND
@@ -50,6 +52,8 @@ pub(crate) struct Restarted {
     pub(crate) mapped: Vec<Vec<Arc<File>>>,
     /// Where the processes resume that have data in registers which home lacks.
     pub(crate) host: Option<Arc<Host>>,
+    /// Memfds, and the seals that they get when the processes have mapped them.
+    pub(super) sealed: Vec<(File, i32)>,
     /// Keeps segments that are marked for removal until the processes have attached them.
     _segments: Vec<Attached>,
 }
@@ -72,17 +76,21 @@ impl Restarted {
     /// What is missing or has changed, by name.
     pub(crate) fn prepare(path: &Path, job: &Arc<Job>) -> anyhow::Result<Restarted> {
         let (checkpoint, file) = read(path).map_err(anyhow::Error::msg)?;
-        Restarted::open(checkpoint, &file, job)
+        Restarted::open(checkpoint, (path, &file), job)
             .with_context(|| format!("restart from {}", path.display()))
     }
 
-    fn open(mut checkpoint: Checkpoint, file: &File, job: &Arc<Job>) -> anyhow::Result<Restarted> {
+    fn open(
+        mut checkpoint: Checkpoint,
+        (path, opened): (&Path, &File),
+        job: &Arc<Job>,
+    ) -> anyhow::Result<Restarted> {
         let mosexec = job.setup.target;
         let host = super::needed_host::find(&checkpoint, job)?;
         // mosexec has checked that the processor meets these needs.
         checkpoint.features =
             processor::within(&checkpoint.features, job.setup.processor.as_deref());
-        let file = sys::file_view::of(file).context("map it")?;
+        let file = sys::file_view::of(opened).context("map it")?;
         // First: programs, open files and working directories may be among them.
         let made = temporary::Made::of(&checkpoint.temporary, &file)?;
         check(&checkpoint, mosexec)?;
@@ -90,13 +98,14 @@ impl Restarted {
         temporary::reset(&checkpoint.temporary, &file)?;
         let segments = put_back_segments(&mut checkpoint, &file)?;
         let since = SystemTime::now();
-        let objects = Objects::make(&checkpoint, &file)?;
-        let open = checkpoint.open.iter().enumerate().map(|(index, open)| {
-            Ok(objects
-                .open(&checkpoint, (index, open), mosexec)?
-                .map(Arc::new))
-        });
-        let open = open.collect::<anyhow::Result<_>>()?;
+        let mut objects = Objects::make(&checkpoint, &file)?;
+        let mut aside = SetAside::begin(path, opened);
+        let open = (objects.put_back_files(&checkpoint, &file, &mut aside))
+            .and_then(|()| objects.open_all(&checkpoint, mosexec, &mut aside));
+        if let Some(text) = aside.message() {
+            user_message::write(mosexec, &text);
+        }
+        let open = open?;
         owners::hand_over(&checkpoint, since)?;
         made.keep(&checkpoint.temporary)
             .context("put back its temporary files")?;
@@ -118,7 +127,10 @@ impl Restarted {
         for (files, image) in mapped.iter_mut().zip(images()) {
             files.extend(shared.of(image));
         }
+        let with_file =
+            |&(index, seals): &(u32, i32)| Some((objects.files[index as usize].take()?, seals));
         Ok(Restarted {
+            sealed: checkpoint.seals.iter().filter_map(with_file).collect(),
             checkpoint,
             file: Box::new(file),
             open,
@@ -278,10 +290,6 @@ impl Objects {
         for (saved, socket) in all.clone() {
             datagrams::refill(socket, saved, all.clone())?;
         }
-        let files = checkpoint.files.iter().map(|saved| {
-            regular_files::put_back(saved, file)
-                .with_context(|| format!("put back {}", shown(&saved.path)))
-        });
         Ok(Objects {
             pipes: pipes
                 .collect::<anyhow::Result<_>>()
@@ -302,8 +310,45 @@ impl Objects {
                 .map(pseudo_terminals::make)
                 .collect::<anyhow::Result<_>>()
                 .context("make a pseudo-terminal")?,
-            files: files.collect::<anyhow::Result<_>>()?,
+            files: Vec::new(),
         })
+    }
+
+    fn put_back_files(
+        &mut self,
+        checkpoint: &Checkpoint,
+        file: &[u8],
+        aside: &mut SetAside,
+    ) -> anyhow::Result<()> {
+        let seals: HashMap<u32, i32> = checkpoint.seals.iter().copied().collect();
+        for (index, saved) in (0..).zip(&checkpoint.files) {
+            let made = regular_files::put_back(saved, seals.get(&index).copied(), file, aside);
+            self.files
+                .push(made.with_context(|| format!("put back {}", shown(&saved.path)))?);
+        }
+        Ok(())
+    }
+
+    /// Makes all open file descriptions.
+    fn open_all(
+        &self,
+        checkpoint: &Checkpoint,
+        mosexec: i32,
+        aside: &mut SetAside,
+    ) -> anyhow::Result<Vec<Option<Arc<File>>>> {
+        let open = |saved| Ok(self.open(checkpoint, saved, mosexec, aside)?.map(Arc::new));
+        let all: Vec<_> = (checkpoint.open.iter().enumerate())
+            .map(open)
+            .collect::<anyhow::Result<_>>()?;
+        for (index, saved) in &checkpoint.socket_options {
+            if let Some(socket) = &all[*index as usize] {
+                for option in saved {
+                    options::set(socket, *option)
+                        .with_context(|| format!("set {option:?} of a socket"))?;
+                }
+            }
+        }
+        Ok(all)
     }
 
     /// Makes an open file description. `None`: process `mosexec` has it, or has to open it.
@@ -312,6 +357,7 @@ impl Objects {
         checkpoint: &Checkpoint,
         (index, open): (usize, &OpenFile),
         mosexec: i32,
+        aside: &mut SetAside,
     ) -> anyhow::Result<Option<File>> {
         let flags = match open.flags.cast_signed() {
             // O_TMPFILE includes O_DIRECTORY, but the file is none.
@@ -335,7 +381,7 @@ impl Objects {
             Target::Inherited { number, file } if has_inherited(mosexec, *number) => {
                 if let Some(saved) = file.map(|index| &checkpoint.files[index as usize]) {
                     let stream = duplicate(mosexec, *number)?.into();
-                    regular_files::continue_stream(saved, stream, open.position)
+                    regular_files::continue_stream(saved, stream, open.position, aside)
                         .with_context(|| format!("cut back {}", shown(&saved.path)))?;
                 }
                 return Ok(None);

@@ -5,6 +5,7 @@ use image::checkpoint::schema::Checkpoint;
 use image::process_state::extended_registers;
 use image::{ImageError, capture, deputy};
 
+use super::descriptors::seals;
 use super::{Checkpoints, Restarted};
 use crate::hosts::processor::registers_at_home;
 use crate::tracer::{Core, Program};
@@ -70,6 +71,10 @@ impl Checkpoints {
         registers(checkpoint)
             .zip(saved)
             .for_each(|(own, saved)| *own = saved);
+        for (file, saved) in &restarted.sealed {
+            seals::add(file, *saved)
+                .map_err(|error| ImageError::Refused(format!("seal a memfd: {error}")))?;
+        }
         Ok((restarted.checkpoint, signals))
     }
 }

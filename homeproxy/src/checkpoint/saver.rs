@@ -28,12 +28,16 @@ pub(crate) struct Saver {
 }
 
 /// Processes that stay stopped after their checkpoint. They resume when this is dropped.
-pub(crate) struct HeldProcesses(mpsc::Sender<()>);
+pub(crate) struct HeldProcesses {
+    kill: mpsc::Sender<()>,
+    checkpoint: File,
+}
 
 impl HeldProcesses {
     pub(crate) fn kill(self) {
+        super::set_aside::mark_unused(&self.checkpoint);
         // Fails if the job has ended.
-        let _ = self.0.send(());
+        let _ = self.kill.send(());
     }
 }
 
@@ -78,11 +82,14 @@ impl Saver {
         let _turn = lock(&self.turn);
         let unwritten = |error: anyhow::Error| format!("write {}: {error:#}", path.display());
         let draft = write::Draft::beside(path).map_err(unwritten)?;
-        let file = draft
-            .file
-            .try_clone()
-            .context("keep it open")
-            .map_err(unwritten)?;
+        let share = || {
+            draft
+                .file
+                .try_clone()
+                .context("keep it open")
+                .map_err(unwritten)
+        };
+        let (file, checkpoint) = (share()?, share()?);
         let (done, answer) = mpsc::channel();
         let (held, kill) = hold.then(mpsc::channel).unzip();
         self.inbox.request(Request::Save {
@@ -106,7 +113,7 @@ impl Saver {
             outputs.iter().try_for_each(flush)?;
             draft.replace(path).map_err(unwritten)
         });
-        let held = written.map(|()| held.map(HeldProcesses));
+        let held = written.map(|()| held.map(|kill| HeldProcesses { kill, checkpoint }));
         if held.is_err() {
             self.send_back(guests);
         }

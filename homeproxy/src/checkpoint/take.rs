@@ -134,7 +134,7 @@ pub(super) fn take(
     let pipes = open.pipes.save(&mut writer)?;
     let sockets = open.pairs.save(&mut writer)?;
     let connections = open.connections.save(&mut writer)?;
-    let files = open.files.save(&mut writer, &mut outputs)?;
+    let (files, seals) = open.files.save(&mut writer, &mut outputs)?;
     let shared = processes.iter().flat_map(|process| &process.image.shared);
     let ids = BTreeSet::from_iter(shared.copied().filter_map(segment_of));
     let segments = ids
@@ -168,6 +168,8 @@ pub(super) fn take(
         owners: Vec::new(),
         signal_driven: open.signal_driven,
         temporary: Vec::new(),
+        socket_options: open.socket_options,
+        seals,
     };
     checkpoint.temporary = temporary::save(&checkpoint, origin, &spool.file, &mut writer)?;
     checkpoint.owners = owners::of(&checkpoint);

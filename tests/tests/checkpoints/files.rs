@@ -36,6 +36,100 @@ fn a_log_that_has_been_rotated_is_refused() {
     );
 }
 
+/// A job that appends to `log`, and writes to its standard output, before and after it has waited.
+const LOGS: &str = r#"
+start mosexec -- sh -c 'exec 3>> log; echo first >&3; echo ready; until [ -e over ]; do sleep 0.02; done; echo last >&3; echo end'
+await 'grep -qs ready out'
+"#;
+
+#[test]
+fn what_others_append_after_a_job_is_saved_and_killed_stays_in_its_place() {
+    passes(&format!(
+        r#"{LOGS}
+        migrate $job checkpoint saved --kill
+        echo other | tee -a log >> out
+        touch over
+        mosexec --restart saved >> out
+        [ "$(echo $(cat log out) saved*)" = "first other last ready other end saved" ]
+        # Now the job has run since its checkpoint.
+        mosexec --restart saved >> out 2> said
+        [ "$(echo $(cat log out saved.aside-*/*-log))" = "first last ready end other last" ]"#
+    ));
+}
+
+#[test]
+fn what_a_restart_cuts_off_is_set_aside() {
+    passes(&format!(
+        r#"{LOGS}
+        migrate $job checkpoint saved
+        echo other | tee -a log >> out
+        touch over
+        wait $job
+        mosexec --restart saved >> out 2> said
+        [ "$(echo $(cat log out))" = "first last ready end" ]
+        [ "$(echo $(cat saved.aside-*/*-log saved.aside-*/*-out))" = "other last other end" ]
+        grep -q "log and another file after the checkpoint is set aside in $(pwd -P)/saved.aside-" said
+        [ $(stat -c %a saved.aside-*) = 700 ]"#
+    ));
+}
+
+#[test]
+fn what_a_restart_overwrites_is_set_aside() {
+    passes(
+        r#"
+        printf 1234 | tee mapped > unchanged
+        start mosexec -- python3 -c 'import mmap, os, time
+maps = [mmap.mmap(os.open(name, os.O_RDWR), 4) for name in ("mapped", "unchanged")]
+output = open("output", "w"); print("own", file=output, flush=True); print("ready", flush=True)
+while not os.path.exists("over"): time.sleep(0.02)'
+        await 'grep -qs ready out'
+        migrate $job checkpoint saved --kill
+        echo of-another | tee mapped > output
+        touch over
+        mosexec --restart saved 2> said
+        [ "$(echo $(cat output mapped) $(cat saved.aside-*/*))" = "own 1234 of-another of-another" ]"#,
+    );
+}
+
+#[test]
+fn options_of_sockets_and_seals_are_kept() {
+    passes(
+        r#"
+        cat > job.py <<'END'
+import fcntl, mmap, os, struct, time
+from socket import *
+listener = create_server(("127.0.0.1", 0))
+sockets = [listener, create_connection(listener.getsockname()), listener.accept()[0], *socketpair(), socket(type=SOCK_DGRAM)]
+options = [(SOL_SOCKET, SO_RCVTIMEO, struct.pack("ll", 7, 0)), (SOL_SOCKET, SO_SNDTIMEO, struct.pack("ll", 9, 0)),
+           (SOL_SOCKET, SO_LINGER, struct.pack("ii", 1, 3)), (SOL_SOCKET, SO_KEEPALIVE, 1), (SOL_SOCKET, SO_RCVLOWAT, 5),
+           (SOL_SOCKET, SO_RCVBUF, 30000), (IPPROTO_TCP, TCP_KEEPIDLE, 11), (IPPROTO_TCP, TCP_NODELAY, 0), (IPPROTO_IP, IP_TTL, 9)]
+have = []
+for one in sockets:
+    for level, name, value in options:
+        try: one.setsockopt(level, name, value); have.append((one, level, name))
+        except OSError: pass
+FUTURE_WRITE = 16
+memfds = [os.memfd_create("m", flags) for flags in (0, *[os.MFD_ALLOW_SEALING] * 3)]
+for fd in memfds: os.write(fd, b"content")
+mapped = mmap.mmap(memfds[1], 7)
+fcntl.fcntl(memfds[1], fcntl.F_ADD_SEALS, FUTURE_WRITE | fcntl.F_SEAL_SHRINK)
+fcntl.fcntl(memfds[2], fcntl.F_ADD_SEALS, fcntl.F_SEAL_WRITE | fcntl.F_SEAL_SEAL)
+state = lambda: [one.getsockopt(level, name, 16) for one, level, name in have] + [fcntl.fcntl(fd, fcntl.F_GET_SEALS) for fd in memfds]
+before = state()
+print("ready", flush=True)
+while not os.path.exists("over"): time.sleep(0.02)
+mapped[:1] = b"C"
+print([pair for pair in zip(before, state()) if pair[0] != pair[1]], len(have) > 40, os.pread(memfds[1], 7, 0))
+END
+        start mosexec -- python3 job.py
+        await 'grep -qs ready out'
+        migrate $job checkpoint saved --kill
+        touch over
+        mosexec --restart saved >> out
+        [ "$(tail -n 1 out)" = "[] True b'Content'" ]"#,
+    );
+}
+
 #[test]
 fn temporary_files_come_back_whether_they_are_open_or_not() {
     let script = r#"

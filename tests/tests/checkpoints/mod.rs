@@ -110,7 +110,10 @@ fn goes_on(what: &str, way: Way, options: &[&str]) {
         "{}",
         text(&stderr)
     );
-    assert_eq!((status.code(), text(&stderr)), (Some(0), String::new()));
+    let is_usual = |line: &&str| line.contains("after the checkpoint is set aside in");
+    let stderr = text(&stderr);
+    let unusual = stderr.lines().find(|line| !is_usual(line));
+    assert_eq!((status.code(), unusual), (Some(0), None));
     let outcome = running.finish();
     assert_eq!(outcome.problems, Vec::<String>::new());
     assert_eq!(outcome.status.as_shell(), 137);

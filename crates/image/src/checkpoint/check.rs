@@ -96,6 +96,12 @@ impl Checkpoint {
             self.owners.iter().all(|owner| is_named(&owner.of)),
             "it has owners of files without a path",
         )?;
+        let is_open = |index: u32| (index as usize) < self.open.len();
+        require(
+            (self.socket_options.iter()).all(|(at, all)| is_open(*at) && all.len() <= ENTRIES_MAX)
+                && (self.seals.iter()).all(|(at, _)| (*at as usize) < self.files.len()),
+            "it has options or seals of nothing",
+        )?;
         let can_open = |target, position| self.can_open(target) && position <= i64::MAX as u64;
         require(
             (self.open.iter()).all(|open| can_open(&open.target, open.position)),

@@ -28,9 +28,9 @@ use crate::schema::{Backing, Image, PAGE_BYTES, PageRun};
 /// First bytes of every checkpoint.
 pub const MAGIC: [u8; 8] = *b"\x89HmNode\n";
 /// Version of the file's layout; a later one is refused.
-pub const VERSION: u32 = 5;
+pub const VERSION: u32 = 6;
 /// Number of lists that each version from 3 on has added at the end of the head.
-const ADDED_LISTS: [usize; VERSION as usize - 2] = [3, 3, 1];
+const ADDED_LISTS: [usize; VERSION as usize - 2] = [3, 3, 1, 2];
 /// `EM_X86_64` of elf(5).
 const MACHINE: u32 = 62;
 /// Bytes of the prefix.
@@ -390,7 +390,8 @@ mod tests {
 
     #[test]
     fn what_a_restart_could_not_follow_is_refused() {
-        let changes: [fn(&mut Checkpoint); 16] = [
+        let changes: [fn(&mut Checkpoint); 17] = [
+            |saved| saved.seals = vec![(1, 0)],
             |saved| saved.processes.clear(),
             |saved| saved.zombies[0].kin.pid = 7,
             |saved| saved.zombies[0].kin.parent = Some(9),

@@ -64,6 +64,23 @@ pub struct Checkpoint {
     pub signal_driven: Vec<SignalDriven>,
     /// What the job has made in temporary directories, each directory before its entries.
     pub temporary: Vec<Temporary>,
+    /// Options of sockets, by their indices in [`Checkpoint::open`].
+    pub socket_options: Vec<(u32, Vec<SocketOption>)>,
+    /// Seals of memfds, by their indices in [`Checkpoint::files`].
+    pub seals: Vec<(u32, i32)>,
+}
+
+/// An option that is set on a socket which has its address or connection, socket(7).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SocketOption {
+    /// Level, name, and the value for setsockopt(2).
+    Integer(i32, i32, i32),
+    /// `SO_RCVTIMEO` in microseconds.
+    ReceiveTimeout(i64),
+    /// `SO_SNDTIMEO` in microseconds.
+    SendTimeout(i64),
+    /// `SO_LINGER` is on, with these seconds.
+    Linger(i32),
 }
 
 impl Checkpoint {

@@ -14,7 +14,9 @@ use image::checkpoint::schema::{Extent, Fingerprint, RegularFile, Role};
 use nix::errno::Errno;
 use nix::unistd::{Whence, lseek};
 
+use super::seals::{self, MEMFD};
 use crate::checkpoint::leads_to;
+use crate::checkpoint::set_aside::SetAside;
 use crate::checkpoint::{as_path, link_to, shown};
 use crate::file_facts::mapping_source::other_name;
 
@@ -28,6 +30,9 @@ const SMALL_BYTES_MAX: u64 = 64 << 20;
 const PIECE_BYTES: u64 = 1 << 20;
 /// Ending in /proc of a name that the file does not have any more.
 const NAMELESS: &[u8] = b" (deleted)";
+
+/// Seals of memfds, by their indices among the files.
+type Seals = Vec<(u32, i32)>;
 
 /// Access of a job to a file.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -90,7 +95,8 @@ impl RegularFiles {
         self,
         writer: &mut Writer<&File>,
         outputs: &mut Vec<File>,
-    ) -> anyhow::Result<Vec<RegularFile>> {
+    ) -> anyhow::Result<(Vec<RegularFile>, Seals)> {
+        let mut sealed = Seals::new();
         let save = |(index, (file, uses)): (u32, (File, Vec<Use>))| {
             let path = fs::read_link(link_to(&file))?.into_os_string().into_vec();
             let name = shown(&path);
@@ -99,12 +105,20 @@ impl RegularFiles {
                 None => File::open(link_to(&file)),
             };
             let saved = describe(path, &file.metadata()?, &uses, &content, writer).context(name)?;
-            if matches!(saved.role, Role::Output | Role::Stream) {
-                outputs.extend(content);
+            match (saved.role, content) {
+                (Role::Output | Role::Stream, Ok(file)) => outputs.push(file),
+                (Role::Deleted, Ok(file)) if saved.path.starts_with(MEMFD) => {
+                    sealed.extend(seals::of(&file).ok().map(|seals| (index, seals)));
+                }
+                _ => {}
             }
             Ok(saved)
         };
-        (0..).zip(self.all).map(save).collect()
+        let files = (0..)
+            .zip(self.all)
+            .map(save)
+            .collect::<anyhow::Result<_>>()?;
+        Ok((files, sealed))
     }
 }
 
@@ -280,7 +294,12 @@ fn compare(saved: &RegularFile, meta: &Metadata) -> Result<(), String> {
 
 /// Makes a [checked](check) file as it was; `checkpoint` is the content of that file. Returns a descriptor by which
 /// it can be opened; `None`: it is a standard stream.
-pub(crate) fn put_back(saved: &RegularFile, checkpoint: &[u8]) -> io::Result<Option<File>> {
+pub(in crate::checkpoint) fn put_back(
+    saved: &RegularFile,
+    seals: Option<i32>,
+    checkpoint: &[u8],
+    aside: &mut SetAside,
+) -> io::Result<Option<File>> {
     let path = as_path(&saved.path);
     let mut writing = File::options();
     writing
@@ -289,25 +308,40 @@ pub(crate) fn put_back(saved: &RegularFile, checkpoint: &[u8]) -> io::Result<Opt
         .mode(0o600);
     let file = match saved.role {
         Role::Stream => return Ok(None),
-        Role::Deleted => create_nameless(path)?,
+        Role::Deleted => create_nameless(path, seals)?,
         _ if saved.copy.is_some() && !path.exists() => {
             path.parent().map_or(Ok(()), fs::create_dir_all)?;
             let file = writing.create_new(true).open(path)?;
             file.set_permissions(Permissions::from_mode(saved.mode & 0o777))?;
             file
         }
-        Role::Mapped => writing.truncate(true).open(path)?,
-        Role::Output if is_reset(saved) && compare(saved, &fs::metadata(path)?).is_err() => {
-            writing.truncate(true).open(path)?
+        Role::Mapped | Role::Output if is_reset(saved) && !begins_as_saved(saved, checkpoint)? => {
+            let file = writing.open(path)?;
+            aside.cut(&file, path, 0)?;
+            file
         }
-        Role::Output if fs::metadata(path)?.len() > saved.bytes => {
-            writing.open(path)?.set_len(saved.bytes)?;
+        Role::Mapped | Role::Output if aside.has_run && fs::metadata(path)?.len() > saved.bytes => {
+            aside.cut(&writing.open(path)?, path, saved.bytes)?;
             return open_path(path).map(Some);
         }
-        Role::Input | Role::Output | Role::Unknown => return open_path(path).map(Some),
+        _ => return open_path(path).map(Some),
     };
     fill(&file, saved.bytes, saved.copy.iter().flatten(), checkpoint)?;
     open_path(&link_to(&file)).map(Some)
+}
+
+/// Whether the file at the path of `saved` begins with its [`copy`].
+fn begins_as_saved(saved: &RegularFile, checkpoint: &[u8]) -> io::Result<bool> {
+    let mut wanted = blake3::Hasher::new();
+    let end = (saved.bytes, Extent::default());
+    for (offset, data) in saved.copy.iter().flatten().chain([&end]) {
+        let hole = offset.saturating_sub(wanted.count());
+        wanted
+            .update_reader(io::repeat(0).take(hole))?
+            .update(data.of(checkpoint));
+    }
+    let found = digest(&File::open(as_path(&saved.path))?, 0, saved.bytes)?;
+    Ok(wanted.finalize() == found)
 }
 
 /// Gives an empty `file` its length and the parts of its [`copy`].
@@ -323,9 +357,9 @@ pub(crate) fn fill<'a>(
 }
 
 /// Creates a file without a name: in the directory of its former `path`, or else in memory.
-fn create_nameless(path: &Path) -> io::Result<File> {
-    if let Some(name) = path.as_os_str().as_encoded_bytes().strip_prefix(b"/memfd:") {
-        return sys::memfd::create(&std::ffi::CString::new(name)?);
+fn create_nameless(path: &Path, seals: Option<i32>) -> io::Result<File> {
+    if let Some(name) = path.as_os_str().as_encoded_bytes().strip_prefix(MEMFD) {
+        return seals::create(&std::ffi::CString::new(name)?, seals);
     }
     let mut options = File::options();
     options
@@ -337,14 +371,17 @@ fn create_nameless(path: &Path) -> io::Result<File> {
 }
 
 /// Cuts a standard `stream` of mosexec back, and seeks to `position`, if it is the file that was saved.
-pub(crate) fn continue_stream(
+pub(in crate::checkpoint) fn continue_stream(
     saved: &RegularFile,
     mut stream: File,
     position: u64,
+    aside: &mut SetAside,
 ) -> io::Result<()> {
     let meta = stream.metadata()?;
     if meta.is_file() && leads_to(&saved.path, &meta) && compare(saved, &meta).is_ok() {
-        stream.set_len(saved.bytes)?;
+        if aside.has_run {
+            aside.cut(&stream, as_path(&saved.path), saved.bytes)?;
+        }
         stream.seek(SeekFrom::Start(position))?;
     }
     Ok(())

@@ -2,6 +2,7 @@
 
 pub(crate) mod datagrams;
 pub(crate) mod endpoints;
+pub(crate) mod options;
 pub(crate) mod tcp;
 pub(crate) mod unix;
 

@@ -21,15 +21,14 @@ use super::{datagrams, tcp, unix};
 use crate::checkpoint::descriptors::Found;
 use crate::checkpoint::{as_path, duplicate, has_event, shown};
 
-/// Options that are saved, by level and name. Accepted sockets inherit them.
-const OPTIONS: [(i32, i32); 8] = [
+/// Options that only a socket without a connection needs, by level and name. They are set before it is bound.
+const OPTIONS: [(i32, i32); 7] = [
     (libc::SOL_SOCKET, libc::SO_REUSEADDR),
     (libc::SOL_SOCKET, libc::SO_REUSEPORT),
-    (libc::SOL_SOCKET, libc::SO_KEEPALIVE),
     (libc::SOL_SOCKET, libc::SO_BROADCAST),
     (libc::SOL_SOCKET, libc::SO_PASSCRED),
-    (libc::IPPROTO_TCP, libc::TCP_NODELAY),
     (libc::IPPROTO_TCP, libc::TCP_DEFER_ACCEPT),
+    (libc::IPPROTO_TCP, libc::TCP_FASTOPEN),
     (libc::IPPROTO_IPV6, libc::IPV6_V6ONLY),
 ];
 /// Longest time for which connections of a job that has ended keep its port: TIME_WAIT, and a little more.
