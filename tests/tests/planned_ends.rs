@@ -49,12 +49,12 @@ fn ends_right(home: &Node, job: Child) {
     );
 }
 
-fn signal(pid: u32, signal: Signal) {
+pub(crate) fn signal(pid: u32, signal: Signal) {
     // ESRCH: it has ended.
     let _ = kill(Pid::from_raw(pid.cast_signed()), signal);
 }
 
-fn daemon_of(node: &Node) -> u32 {
+pub(crate) fn daemon_of(node: &Node) -> u32 {
     let status: serde_json::Value =
         serde_json::from_str(&node.mosctl(&["status", "--json"]).ok()).expect("JSON");
     status["pid"].as_u64().expect("its pid") as u32
@@ -208,4 +208,43 @@ fn a_warning_does_not_end_the_daemon() {
     assert_eq!(daemon_of(cluster.node(2)), daemon);
     assert!(place(cluster.node(1), &job).ends_with("n2"));
     ends_right(cluster.node(1), job);
+}
+
+/// The fault puts the clocks of other hosts 4 seconds ahead of home's, as a sleep of home does.
+#[test]
+fn a_guest_whose_home_has_slept_comes_home_with_its_clock_and_without_a_pause() {
+    let cluster = Cluster::of(2, "");
+    let program = "\
+import os, threading, time
+memory, last = os.urandom(32 << 20), 0
+threading.Thread(target=time.sleep, args=[600], daemon=True).start()
+open('begun', 'w').close()
+while not os.path.exists('stop'):
+    before, last = last, time.monotonic()
+    assert last >= before
+    threading.Event().wait(0.01)
+print(time.monotonic() >= last)";
+    let home = cluster.node(1);
+    fs::write(home.directory().join("clock.py"), program).expect("a file of our own");
+    let host = format!(
+        "mosctl --config {}/mosd.toml",
+        cluster.node(2).directory().display()
+    );
+    for bring in [
+        "migrate $! home".to_owned(),
+        format!("{host} expel"),
+        format!("{host} drain"),
+    ] {
+        let said = home.script(&format!(
+            "rm -f begun stop; HOMENODE_FAULT=awake mosexec --on n2 -- python3 clock.py & trap 'touch stop' EXIT
+            until [ -e begun ]; do sleep 0.02; done
+            {bring}; until mosps -o pid,host | grep -q \"^ *$! n1\"; do sleep 0.02; done
+            touch stop; wait $!"
+        ));
+        assert_eq!(
+            (said.status, &*said.stdout, &*said.stderr),
+            (0, "True\n", ""),
+            "{bring}"
+        );
+    }
 }

@@ -30,10 +30,6 @@ pub(crate) fn migrate(
     to: &str,
     why: Option<&str>,
 ) -> Result<Migrated, String> {
-    // Only the node daemon gives a reason. No move of its own is worth a long pause.
-    if let Some(deputy) = why.and_then(|_| job.deputies.deputy(who.pid)) {
-        deputy.clock.check().map_err(|why| why.to_string())?;
-    }
     if !who.all || to != BEST {
         let to = destination(job, who.pid, to)?;
         return Ok(move_to(job, who, to, why));

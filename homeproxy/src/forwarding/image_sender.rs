@@ -62,6 +62,7 @@ pub(crate) fn send_image(
         last_signal: deputy.signals.load(Ordering::SeqCst),
         program,
         template,
+        monotonic_ahead_ns: deputy.clock.monotonic_ahead_ns(),
         has_high_descriptors: high_descriptors::has_high(deputy),
         runs_apart: deputy.sharing_parent().is_some() || deputy.host.is_near(),
     };

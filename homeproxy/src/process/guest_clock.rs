@@ -1,7 +1,8 @@
 //! The lead of a guest's CLOCK_MONOTONIC. It counts the time in which home sleeps, and home's does not.
 //!
-//! No process of an ordinary user can have other clocks than home's there. So such a guest stays on its host, with its children and
-//! their programs. If it has to come home, it is stopped there until home's clock has caught up.
+//! No process of an ordinary user can have other clocks than home's there, but a body can. So such a guest keeps its
+//! lead from host to host, and goes to the near host in place of home. If it needs home's own kernel, it is stopped
+//! there until home's clock has caught up.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -21,10 +22,10 @@ fn slept_ns(now: Clocks) -> i64 {
     now.boottime_ns - now.monotonic_ns
 }
 
-/// Returns the clocks that a new guest gets.
-pub(crate) fn for_guests() -> Clocks {
+/// Returns the clocks that a new guest gets, of the near host or of another.
+pub(crate) fn for_guests(is_near: bool) -> Clocks {
     let mut now = Clocks::now();
-    if protocol::fault_injection::point("awake").is_err() {
+    if !is_near && protocol::fault_injection::point("awake").is_err() {
         now.monotonic_ns += 4_000_000_000;
     }
     now
@@ -33,7 +34,7 @@ pub(crate) fn for_guests() -> Clocks {
 impl GuestClock {
     pub(crate) fn new() -> GuestClock {
         GuestClock {
-            slept_ns: slept_ns(for_guests()),
+            slept_ns: slept_ns(for_guests(false)),
             seen: Mutex::default(),
         }
     }
@@ -46,7 +47,22 @@ impl GuestClock {
         }
     }
 
-    /// Checks that the guest can leave its host without a long pause.
+    /// Returns that of the captured guest on its next host.
+    pub(crate) fn passed_on(&self) -> GuestClock {
+        let next = match self.pause() > DRIFT_MAX {
+            true => self.inherited(),
+            false => GuestClock::new(),
+        };
+        next.note_captured(*lock(&self.seen));
+        next
+    }
+
+    /// Returns what its CLOCK_MONOTONIC showed when it was captured, if home's does not show that yet.
+    pub(crate) fn monotonic_ahead_ns(&self) -> Option<i64> {
+        Some(lock(&self.seen).monotonic_ns).filter(|seen| *seen > Clocks::now().monotonic_ns)
+    }
+
+    /// Checks that the guest can run at home without a long pause.
     pub(crate) fn check(&self) -> Result<(), Reason> {
         let lead = Duration::from_nanos(
             (slept_ns(Clocks::now()) - self.slept_ns)

@@ -2,7 +2,7 @@
 //!
 //! A guest that cannot run on home's processor goes to another host of the job. If none takes it, its user is told once.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -33,6 +33,8 @@ struct Evacuation {
     next: Instant,
     /// For each stranded guest, the hosts that are left to try; `None`: its user has been told.
     stranded: HashMap<i32, Option<Vec<Arc<Host>>>>,
+    /// The guests that have been sent to the near host, because of their clocks.
+    sent_near: HashSet<i32>,
 }
 
 impl Evacuation {
@@ -61,6 +63,14 @@ impl Evacuation {
                 return;
             }
         }
+        // If that is refused, a pause at home is better than the end.
+        if let Some(near) = core.home_for_clock(pid)
+            && !self.sent_near.contains(&pid)
+            && core.migrate(pid, &near).is_ok()
+        {
+            self.sent_near.insert(pid);
+            return;
+        }
         // It binds, so that all its memory comes at once.
         core.recall_home(pid, Reason::NodeClosing(self.host.name.clone()), true);
     }
@@ -85,6 +95,7 @@ impl Feature for Evacuations {
                 since: now,
                 next: now,
                 stranded: HashMap::new(),
+                sent_near: HashSet::new(),
             });
         }
     }

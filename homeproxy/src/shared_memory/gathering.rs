@@ -106,7 +106,10 @@ impl Trials {
             if trial.has_failed() {
                 gather(core, pid, &Reason::Thrashes);
             } else if is_near_host_idle && guests.get(&pid) == Some(&HOME_NODE) {
-                gather(core, pid, &Reason::SharesNoMore);
+                // One whose clock is ahead would pause at home.
+                if core.deputy(pid).is_some_and(|of| of.clock.check().is_ok()) {
+                    gather(core, pid, &Reason::SharesNoMore);
+                }
             }
             self.follow_memory(core, pid, &uses);
         }

@@ -220,6 +220,11 @@ impl Core {
         self.0.recall_along(pid, with);
     }
 
+    /// Returns the near host, if guest `pid` would have to pause at home because of its clock.
+    pub(crate) fn home_for_clock(&self, pid: i32) -> Option<Destination> {
+        self.0.home_for_clock(pid)
+    }
+
     /// Why a guest could not run on home's processor, as far as that is known.
     pub(crate) fn why_stranded(&self, pid: i32) -> Option<Reason> {
         let by_registers = self.0.processes.get(pid)?.stranded.clone();

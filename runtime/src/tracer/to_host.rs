@@ -183,6 +183,10 @@ impl Tracer {
         }
         if prepared.is_none() {
             self.set_clocks(image.departure, arrival.inherited_clocks)?;
+            if let Some(seen_ns) = arrival.header.monotonic_ahead_ns {
+                self.init
+                    .set_clocks(self.init.clocks().showing_at_least(seen_ns))?;
+            }
         }
         let locks = self.held_locks(image);
         let ground = Ground {

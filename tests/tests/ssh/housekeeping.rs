@@ -103,9 +103,12 @@ print(before >= float(sys.argv[1]), flush=True)
 if sys.argv[1] == "0": os.execv(sys.executable, [sys.executable, "clock.py", str(before)])
 os.system(f"migrate {os.getpid()} home")
 print(time.monotonic() >= before)
+# modify_ldt works only at home.
+import ctypes; ctypes.CDLL(None).syscall(154, 0, 0, 0)
+print(time.monotonic() >= before)
 END
         HOMENODE_FAULT=awake mosexec --ssh box --lock python3 clock.py 0 2> said; grep -c 'pauses for' said"#,
-        "True\nTrue\nTrue\n1\n",
+        "True\nTrue\nTrue\nTrue\n1\n",
     );
 }
 

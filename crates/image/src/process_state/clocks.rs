@@ -53,6 +53,15 @@ impl Clocks {
         zerocopy::transmute!(bytes)
     }
 
+    /// Returns these offsets, raised so that CLOCK_MONOTONIC shows at least `monotonic_ns` from now on.
+    pub fn showing_at_least(self, monotonic_ns: i64) -> Clocks {
+        let needed = monotonic_ns.saturating_sub(Clocks::now().monotonic_ns);
+        Clocks {
+            monotonic_ns: self.monotonic_ns.max(needed),
+            ..self
+        }
+    }
+
     /// Returns by how much these clocks are still behind `others`, or zero.
     pub fn behind(self, others: Clocks) -> std::time::Duration {
         let left = others - self;

@@ -124,6 +124,8 @@ pub struct ImageHeader {
     pub has_high_descriptors: bool,
     /// The process may map paged objects, even if it has none yet.
     pub runs_apart: bool,
+    /// What its CLOCK_MONOTONIC has shown on its last host, in nanoseconds, if that is ahead of home's.
+    pub monotonic_ahead_ns: Option<i64>,
     /// For each file of the image, whether it is private: the host keeps its copy only in memory.
     pub are_files_private: Vec<bool>,
 }

@@ -138,7 +138,7 @@ impl Server<'_> {
         // The request is also the barrier behind deferred writes, which may have made a pipe ready.
         self.put_after_recalls()?;
         let out = self.sender.begin();
-        out.extend_from_slice(&guest_clock::for_guests().to_bytes());
+        out.extend_from_slice(&guest_clock::for_guests(self.host.is_near()).to_bytes());
         Ok(self.sender.send(Kind::Clocks, frame.request)?)
     }
 

@@ -134,7 +134,7 @@ impl Tracer {
                 .parts
                 .hand_over(Handover::Move, Parts::default().with(kept)),
             is_withheld: true.into(),
-
+            clock: old.clock.passed_on(),
             shares_descriptors,
             delegable: self.delegable(pid, &tids, is_restricted),
 
@@ -195,6 +195,7 @@ impl Tracer {
                 .parts
                 .hand_over(Handover::Move, Parts::default().with(kept)),
             first_body: old.first_body,
+            clock: old.clock.inherited(),
             has_begun: true.into(),
             is_withheld: true.into(),
             shares_descriptors: old.shares_descriptors,

@@ -22,6 +22,8 @@ impl Tracer {
             false => vec![pid],
         };
         for pid in pids {
+            let near = matches!(to, Destination::Home).then(|| self.home_for_clock(pid));
+            let to = near.as_ref().and_then(Option::as_ref).unwrap_or(to);
             if all && self.is_there(pid, to) {
                 continue;
             }
@@ -42,6 +44,13 @@ impl Tracer {
                 Err(why) => drop(done.send((pid, Err(why)))),
             }
         }
+    }
+
+    /// Returns the near host, if guest `pid` would have to [pause](super::pause) at home. A checkpoint needs it at home.
+    pub(in crate::tracer) fn home_for_clock(&self, pid: i32) -> Option<Destination> {
+        let is_ahead = self.deputy(pid)?.clock.check().is_err() && self.curfew.is_none();
+        let near = is_ahead.then(|| crate::launch::near_host(&self.job))?;
+        near.ok().map(Destination::Host)
     }
 
     pub(in crate::tracer) fn start_move(
@@ -79,10 +88,11 @@ impl Tracer {
         if self.tracees.get(&pid).is_some_and(|leader| leader.stopped) {
             return Err(Reason::Stopped);
         }
+        let is_ahead = self.deputy(pid).is_some_and(|of| of.clock.check().is_err());
         self.recall_to(pid, Purpose::new(Reason::Asked, to));
         if let Some(recall) = self.processes.recall_mut(pid) {
-            // Memory that is copied ahead goes by way of home, where paged objects would be closed.
-            recall.can_wait = !self.job.mapped.shared.is_apart(pid);
+            // Memory that is copied ahead goes by way of home, where paged objects would be closed, and a clock set back.
+            recall.can_wait = !self.job.mapped.shared.is_apart(pid) && !is_ahead;
         }
         Ok(())
     }

@@ -124,15 +124,8 @@ impl Tracer {
         let to = all
             .iter()
             .find_map(|r| self.processes.recall(r.pid)?.purpose.to.clone());
-        if to.is_some()
-            && let Err(why) = all
-                .iter()
-                .try_for_each(|returned| returned.deputy.clock.check())
-        {
-            return self.refuse_all(all, &why);
-        }
         // Other shared memory than paged objects has to be mapped at home in between.
-        if let (Some(to), [only]) = (to, &all[..])
+        if let (Some(to), [only]) = (to.clone(), &all[..])
             && only.image.before.is_empty()
             // On one host the new body replaces the old one, which has the pages that follow.
             && (only.image.later.is_empty() || !only.deputy.is_at(&to))
@@ -147,6 +140,14 @@ impl Tracer {
                 self.cancel_precopy_in(only.pid, copy);
             }
             return self.migrate_onward(all.remove(0), &to, &threads[0], mailboxes.remove(0));
+        }
+        // On the way through home they would have to pause.
+        if to.is_some()
+            && let Err(why) = all
+                .iter()
+                .try_for_each(|returned| returned.deputy.clock.check())
+        {
+            return self.refuse_all(all, &why);
         }
         if all
             .iter()
