@@ -38,7 +38,7 @@ needed='gcc:gcc nm:binutils gcc:libc6-dev git:git make:make python3:python3 perl
         ninja:ninja-build node:nodejs python3:python3-psutil go:golang-go python3:python3-numpy python3:libopenblas0-pthread
         bash:bash-completion time:time setfacl:acl script:bsdutils shellcheck:shellcheck python3:python3-venv'
 [ -z "$minutes" ] || needed="$needed qemu-system-x86_64:qemu-system-x86 cpio:cpio c++:g++
-        musl-gcc:musl-tools ccache:ccache"
+        musl-gcc:musl-tools ccache:ccache chromium:chromium"
 
 is_missing() {
     case $2 in

@@ -1,9 +1,10 @@
 //! Guests: processes of other nodes that run on this one.
 
+use daemon::processes::sample::ask_daemon;
 use node::api::daemon::{Client, Guest};
 use node::api::job::shown;
 
-use crate::processes::{ask_daemon, size, time};
+use crate::processes::{size, time};
 
 /// The guests of this node, as its daemon shows them; none if there is no daemon.
 pub fn find() -> Vec<Guest> {

@@ -1,20 +1,16 @@
 //! The processes of jobs: asked for, put in rows and columns, explained.
 
 use std::cmp::Ordering;
-use std::collections::HashMap;
 use std::time::Duration;
 
 use anyhow::Context;
 use clap::ValueEnum;
-use nix::unistd::{Uid, User};
-use node::api::job::{self, Client, HOME_NODE, Kept, Listing, Process};
-use node::api::{daemon, reason};
-use serde::Serialize;
+pub use daemon::processes::rows::{Names, Row, rows};
+use node::api::job::{self, Client, HOME_NODE, Listing};
+use node::api::reason;
 
 /// Longest time that one job may take to answer.
 const JOB_TIMEOUT: Duration = Duration::from_secs(6);
-/// Time limit for an answer of the node daemon.
-pub(crate) const DAEMON_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A column of the listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -45,24 +41,6 @@ pub enum Column {
     Command,
 }
 
-/// A process with the facts about its job.
-#[derive(Debug, Serialize)]
-pub struct Row {
-    /// The process as its job lists it.
-    #[serde(flatten)]
-    pub process: Process,
-    /// Name of its user.
-    pub user: String,
-    /// Name of its home node.
-    pub home: String,
-    /// Restriction by the user.
-    pub kept: Kept,
-    /// CPU time divided by the age of the process, in per cent of a core.
-    pub percent_cpu: f64,
-    /// Calls forwarded in a second.
-    pub forwarded_per_second: f64,
-}
-
 /// Listings of all jobs, and the messages of those that could not be listed.
 ///
 /// # Errors
@@ -82,47 +60,6 @@ pub fn listings() -> anyhow::Result<(Vec<Listing>, Vec<String>)> {
         ));
     }
     Ok((listings, failures))
-}
-
-/// One row for each process.
-pub fn rows(listing: Listing, names: &mut Names) -> Vec<Row> {
-    let Listing {
-        home,
-        kept,
-        processes,
-        ..
-    } = listing;
-    processes
-        .into_iter()
-        .map(|process| Row {
-            user: names.of(process.uid),
-            home: home.clone(),
-            kept,
-            percent_cpu: per(process.cpu * 100.0, process.age),
-            forwarded_per_second: per(process.calls as f64, process.stay),
-            process,
-        })
-        .collect()
-}
-
-/// Rate in units a second. Less than a tenth of a second counts as a tenth: it says nothing yet.
-pub(crate) fn per(amount: f64, seconds: f64) -> f64 {
-    amount / seconds.max(0.1)
-}
-
-/// Names of users.
-#[derive(Default)]
-pub struct Names(HashMap<u32, String>);
-
-impl Names {
-    /// Name of user `uid`, or the number of one without a name.
-    pub(crate) fn of(&mut self, uid: u32) -> String {
-        let name = self.0.entry(uid).or_insert_with(|| {
-            let user = User::from_uid(Uid::from_raw(uid)).ok().flatten();
-            user.map_or_else(|| uid.to_string(), |user| user.name)
-        });
-        name.clone()
-    }
 }
 
 impl Column {
@@ -249,16 +186,6 @@ pub(crate) fn verdict(decision: &str) -> impl Iterator<Item = String> {
     std::iter::once(format!("Balancer: it {reason}.")).chain(figures)
 }
 
-/// The node daemon's answer; `None`: there is no daemon, or it does not answer.
-/// `own`: the name of a job's own daemon, which is asked instead.
-pub(crate) fn ask_daemon<T>(
-    own: Option<&str>,
-    question: impl FnOnce(daemon::Client) -> anyhow::Result<T>,
-) -> Option<T> {
-    let client = daemon::Client::of_job(own).and_then(|client| client.within(DAEMON_TIMEOUT));
-    client.and_then(question).ok()
-}
-
 /// Says in words where a process is, and why it stays there or may move.
 pub(crate) fn paragraph(row: &Row) -> String {
     let process = &row.process;
@@ -301,6 +228,8 @@ pub(crate) fn paragraph(row: &Row) -> String {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use node::api::job::{Kept, Process};
+
     use super::*;
 
     /// A process for tests.

@@ -2,7 +2,6 @@
 //!
 //! | file | concept |
 //! |---|---|
-//! | `sample.rs` | one sample of nodes, jobs and guests, and its difference to the last |
 //! | `state.rs`, `rows.rs`, `columns.rs` | everything that the screen shows; the lines and columns of the table |
 //! | `keys.rs`, `input.rs`, `menu.rs` | the table of keys; what keys and the mouse change |
 //! | `pages.rs` | command line, environment, files, locks and calls of one process |
@@ -21,7 +20,6 @@ mod keys;
 mod menu;
 mod pages;
 mod rows;
-mod sample;
 mod schemes;
 mod screen;
 mod settings;
@@ -40,16 +38,17 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use clap::Parser;
 use clap::builder::PossibleValuesParser;
+use daemon::processes::sample::{Id, Sample, Sampler, ask_daemon};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal, raise};
+use node::api::daemon::Client;
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::cursor::Show;
 use ratatui::crossterm::event::{self, DisableMouseCapture, EnableMouseCapture, Event};
 use ratatui::crossterm::execute;
 
-use crate::processes::Names;
-use sample::{Id, Sample, Sampler};
+use crate::processes::{Names, listings};
 use settings::Settings;
 use state::{Action, Answer, Question, State};
 
@@ -286,7 +285,12 @@ fn sample_for_ever(
     has_bytes: &AtomicBool,
 ) {
     let mut sampler = Sampler::of(only);
-    let mut sample = || Box::new(sampler.sample(has_bytes.load(Ordering::Relaxed)));
+    let mut sample = || {
+        let jobs = listings().unwrap_or_else(|error| (Vec::new(), vec![format!("{error:#}")]));
+        let own =
+            ask_daemon(None, Client::status).map(|own| (own, ask_daemon(None, Client::guests)));
+        Box::new(sampler.sample(jobs, own, has_bytes.load(Ordering::Relaxed)))
+    };
     while samples.send(Word::Sample(sample())).is_ok() {
         thread::sleep(interval);
     }

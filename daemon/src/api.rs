@@ -38,6 +38,8 @@ const CLIENTS: Serving = Serving {
     at_once: 4096,
     of_one_address: 4096,
 };
+/// Most events in a reply, so that it fits [`LINE_BYTES_MAX`].
+const EVENTS_TOLD_MAX: usize = 1000;
 /// Longest time for which an invitation is good.
 const INVITATION_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Time for other nodes to receive that this node leaves.
@@ -376,7 +378,8 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
         Request::Events => {
             let events = lock(&daemon.events);
             let shown = events.iter().filter(|event| event.user.is_none_or(may_see));
-            Ok(Reply::Events(shown.cloned().collect()))
+            let older = shown.clone().count().saturating_sub(EVENTS_TOLD_MAX);
+            Ok(Reply::Events(shown.skip(older).cloned().collect()))
         }
         Request::Web => {
             let page = daemon.web.as_ref().context(
@@ -389,6 +392,7 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
             // They belong to users of other nodes.
             for guest in guests.iter_mut().filter(|_| !sees_all) {
                 (guest.command, guest.title) = ("[guest]".to_owned(), None);
+                guest.name.clear();
             }
             Ok(Reply::Guests(guests))
         }

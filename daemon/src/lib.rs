@@ -11,6 +11,7 @@
 //! | `balancing` | this node's load; where a program starts, and which process moves |
 //! | `hosting` | runtimes for jobs of other nodes, and their guests |
 //! | `ssh`, `slurm`, `holders` | clusters that last as long as a job uses them |
+//! | `processes` | the processes of all jobs on this machine, for the web page and the tools |
 //! | `observability` | figures for monitoring systems; the web page |
 //!
 //! A daemon that ends takes no job with it: runtimes and home proxies have connections of their
@@ -29,6 +30,7 @@ pub mod membership;
 pub mod mosd;
 mod network;
 mod observability;
+pub mod processes;
 pub mod slurm;
 pub mod ssh;
 pub mod state;
@@ -76,8 +78,8 @@ const STACK_BYTES: usize = 256 * 1024;
 const ORIGINAL_WITHIN: Duration = Duration::from_millis(300);
 /// Limit of open files that the daemon asks for.
 const DESCRIPTORS: u64 = 1 << 16;
-/// Events that are kept.
-const EVENTS_MAX: usize = 1000;
+/// Events that are kept: more than the moves of one job's processes, which may all come at once.
+const EVENTS_MAX: usize = 10_000;
 
 /// Seconds since 1970.
 pub fn unix_seconds() -> u64 {
@@ -190,6 +192,8 @@ impl Daemon {
             .parent()
             .context("our own program has no directory")?;
         let (learned, said) = crate::balancing::program_profiles::load(&state);
+        let page = |address| crate::observability::web::Page::new(address, &state);
+        let web = config.web.map(page).transpose()?;
         let daemon = Arc::new(Daemon {
             state,
             me: key.public(),
@@ -217,10 +221,7 @@ impl Daemon {
             learned: Mutex::new(learned),
             random: Mutex::new(random()?),
             counters: Counters::default(),
-            web: config
-                .web
-                .map(crate::observability::web::Page::new)
-                .transpose()?,
+            web,
             names: Mutex::default(),
             looked: Mutex::default(),
             ledger: Mutex::default(),
@@ -319,6 +320,12 @@ impl Daemon {
             return;
         }
         crate::membership::revocation::enforce(self, &before, &members);
+        for gone in before
+            .present()
+            .filter(|it| members.by_key(&it.key).is_none())
+        {
+            self.event(&format!("node {} is no longer a member", gone.name));
+        }
         if let Err(error) = self.state.save(&members) {
             tracing::error!("the list of members is not saved: {error:#}");
         }

@@ -1,5 +1,5 @@
-//! State of a node that survives restarts: its key, the list of members, and the learned needs of
-//! programs.
+//! State of a node that survives restarts: its key, the list of members, the learned needs of programs, and the token
+//! of its web page.
 //!
 //! Whoever can write to the directory can replace the node's identity, so a directory that belongs
 //! to another user is refused: below /tmp any user may have made it first.
@@ -14,6 +14,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use node::api::paths::{OWNER, machine};
+use protocol::transport::key_bytes::{from_hex, random_bytes, to_hex};
 
 use crate::config::Config;
 use crate::membership::identity::NodeKey;
@@ -23,6 +24,7 @@ use crate::membership::members::{Member, Members};
 const KEY: &str = "key";
 const MEMBERS: &str = "members.json";
 const LEARNED: &str = "learned.json";
+const WEB_TOKEN: &str = "web-token";
 const ADVERTISED: &str = "advertised";
 /// Longest file of what was learned, in bytes: more than what can be learned ever fills.
 const LEARNED_BYTES_MAX: u64 = 4 << 20;
@@ -229,6 +231,21 @@ impl State {
         self.replace(LEARNED, text)
     }
 
+    /// Returns the token of the web page, which is made if there is none.
+    pub(crate) fn web_token(&self) -> io::Result<String> {
+        let kept = self
+            .is_kept()
+            .then(|| fs::read_to_string(self.0.join(WEB_TOKEN)));
+        if let Some(token) = kept.and_then(|text| from_hex(text.ok()?.trim())) {
+            return Ok(to_hex(&token));
+        }
+        let token = to_hex(&random_bytes()?);
+        if let Err(error) = self.replace(WEB_TOKEN, format!("{token}\n").as_bytes()) {
+            tracing::warn!("the token of the web page lasts only until the daemon ends: {error:#}");
+        }
+        Ok(token)
+    }
+
     /// Forgets the cluster.
     ///
     /// # Errors
@@ -237,7 +254,7 @@ impl State {
         if !self.is_kept() || !self.check_directory()? {
             return Ok(());
         }
-        for name in [KEY, MEMBERS, LEARNED, ADVERTISED, OWNER] {
+        for name in [KEY, MEMBERS, LEARNED, ADVERTISED, WEB_TOKEN, OWNER] {
             self.forget(name)?;
         }
         // The directory may hold something else, such as the log.

@@ -11,7 +11,9 @@ use std::time::{Duration, Instant};
 use image::{ImageError, capture};
 use nix::time::{ClockId, clock_gettime};
 use node::api::job::HOME_NODE;
-use node::api::job::{Description, Kept, Listing, PROCESSES_MAX, Process, Stay, TEXT_BYTES_MAX};
+use node::api::job::{
+    Description, Kept, Listing, Move, PROCESSES_MAX, Process, Stay, TEXT_BYTES_MAX,
+};
 use reasons::Reason;
 
 use crate::hosts::Host;
@@ -154,12 +156,20 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
     let left = job.accounts.elsewhere(pid).total_ns() as f64 / 1e9;
     let abroad = there.filter(|_| seen.deputy.is_some());
     let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let directory = fs::read_link(format!("/proc/{pid}/cwd")).ok();
+    let last_move = stay.as_ref().and_then(|stay| stay.last_move);
     Some(Process {
         pid,
         parent: home.parent,
         uid,
         command: command(pid, &words),
         title: node::compilers::title(&words),
+        directory: directory.map(|path| cut(&path.to_string_lossy())),
+        last_move: last_move.map(|(from, to, at)| Move {
+            from: job.hosts.nodes.name(from),
+            to: job.hosts.nodes.name(to),
+            age: at.elapsed().as_secs_f64(),
+        }),
         began: home.began,
         age: (uptime - home.began as f64 / TICKS_PER_SECOND).max(0.0),
         node,

@@ -1,36 +1,31 @@
 //! Carries out what the user has asked for. All of it is answered in a line for the screen.
 
 use std::fs;
-use std::os::fd::AsFd;
 
 use anyhow::{Context, ensure};
+use daemon::processes::actions::{self, began, check_job};
+use daemon::processes::sample::DAEMON_TIMEOUT;
+use daemon::processes::sample::Id;
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
-use node::api::job::{Client, MOVE_TIMEOUT};
-use sys::proc_text::stat::{self, Field};
+use node::api::job::Client;
 
 use super::pages::open_files;
-use super::sample::Id;
 use super::state::{Action, Answer, Details, Processor, Question};
-use crate::processes::DAEMON_TIMEOUT;
 
 /// Carries out an action, and says what has come of it.
 pub(super) fn carry_out(action: &Action) -> String {
     match action {
         Action::Quit | Action::Redraw => String::new(),
         Action::Move { pids, to } => {
-            let done = pids.iter().map(|pid| migrate(*pid, to));
+            let done = pids
+                .iter()
+                .map(|pid| actions::migrate(*pid, to).map(|()| *pid));
             summary(done.collect(), &format!("moved: {to}"))
         }
         Action::Signal { processes, signal } => {
-            let send = |&(pid, began): &Id| match check_job((pid, began)) {
-                Ok(()) => send_signal((pid, began), *signal),
-                Err(error) => {
-                    let container = Client::of_whole(pid).ok_or(error)?.within(DAEMON_TIMEOUT);
-                    container.signal(pid, began, *signal).map(|()| pid)
-                }
-            };
+            let send = |id: &Id| actions::signal(*id, *signal).map(|()| id.0);
             let done = processes.iter().map(send);
             let name = Signal::try_from(*signal).map_or("a signal", Signal::as_str);
             summary(done.collect(), &format!("got {name}"))
@@ -69,32 +64,6 @@ fn summary(done: Vec<anyhow::Result<i32>>, what: &str) -> String {
         (None, Some(pid)) if count == 1 => format!("process {pid} has {what}"),
         (None, _) => format!("{count} processes have {what}"),
     }
-}
-
-fn migrate(pid: i32, to: &str) -> anyhow::Result<i32> {
-    let client = Client::of_any(pid)?.within(MOVE_TIMEOUT);
-    client.migrate(pid, false, to)?.check("mostop")?;
-    Ok(pid)
-}
-
-/// Start time of process `pid`, in clock ticks since the kernel's start.
-fn began(pid: i32) -> Option<u64> {
-    stat::field(pid, Field::StartTicks)
-}
-
-/// Checks what a job has listed. Root sees the jobs of all users, and one could name any process as its
-/// own, to have root end it.
-fn check_job((pid, _): Id) -> anyhow::Result<()> {
-    Client::of_process(pid).map(drop)
-}
-
-fn send_signal((pid, since): Id, signal: i32) -> anyhow::Result<i32> {
-    let doing = || format!("send a signal to process {pid}");
-    let pidfd = sys::pidfd::open(pid).with_context(doing)?;
-    // Compare after opening: then the descriptor is that of the process that the user saw.
-    ensure!(began(pid) == Some(since), "process {pid} has ended");
-    sys::pidfd::send_signal(pidfd.as_fd(), signal).with_context(doing)?;
-    Ok(pid)
 }
 
 /// Does something to all threads of a process: the kernel has priority and processors of each.
@@ -175,7 +144,6 @@ fn describe(pid: i32) -> Details {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::process::ExitStatusExt;
     use std::process::Command;
 
     use super::*;
@@ -220,8 +188,6 @@ mod tests {
         let mut child = Command::new("sleep").arg("60").spawn().unwrap();
         let pid = child.id().cast_signed();
         let since = began(pid).unwrap();
-        let error = send_signal((pid, since + 1), 15).unwrap_err().to_string();
-        assert_eq!(error, format!("process {pid} has ended"));
         assert!(set_nice((pid, since + 1), 3).is_err());
         let refused = [
             Action::Nice {
@@ -241,7 +207,8 @@ mod tests {
             assert_eq!(said, format!("process {pid} was not started by mosexec"));
         }
         assert_eq!(set_nice((pid, since), 3).unwrap(), pid);
-        assert_eq!(send_signal((pid, since), 15).unwrap(), pid);
-        assert_eq!(child.wait().unwrap().signal(), Some(15));
+        assert_eq!(child.try_wait().unwrap(), None);
+        child.kill().unwrap();
+        child.wait().unwrap();
     }
 }

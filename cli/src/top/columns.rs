@@ -2,9 +2,10 @@
 
 use std::cmp::Reverse;
 
+use daemon::processes::sample::Entry;
+
 use crate::processes::{Column, size, time};
 
-use super::sample::Entry;
 use super::settings::Settings;
 
 /// A column.

@@ -6,6 +6,7 @@ mod search;
 use std::collections::HashSet;
 use std::mem;
 
+use daemon::processes::sample::Entry;
 use ratatui::crossterm::event::{
     KeyCode, KeyEvent, KeyEventKind, KeyModifiers, MouseButton, MouseEvent, MouseEventKind,
 };
@@ -13,7 +14,6 @@ use ratatui::layout::Position;
 
 use super::keys::{self, Command};
 use super::pages::Page;
-use super::sample::Entry;
 use super::state::{Action, Mode, Purpose, Reading, State, Target, is_not_ours};
 
 /// Longest text that can be typed, in bytes.

@@ -5,10 +5,9 @@ use std::fs::{self, File};
 use std::io::Read;
 
 use anyhow::Context;
+use daemon::processes::sample::DAEMON_TIMEOUT;
 use node::api::job::Client;
 use sys::proc_text::fdinfo::{FdInfo, Lock};
-
-use crate::processes::DAEMON_TIMEOUT;
 
 /// Most bytes of a text that is shown.
 const TEXT_MAX: u64 = 1 << 20;

@@ -2,8 +2,9 @@
 
 use std::collections::{HashMap, HashSet};
 
+use daemon::processes::sample::{Entry, Id};
+
 use super::columns::Spec;
-use super::sample::{Entry, Id};
 
 /// Deepest level of the tree whose lines are drawn; processes below stand on it.
 const DEPTH_MAX: u8 = 60;

@@ -8,6 +8,7 @@ mod page;
 mod popup;
 mod table;
 
+use daemon::processes::sample::{Entry, Node};
 use ratatui::Frame;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -16,7 +17,6 @@ use ratatui::text::Line;
 use ratatui::widgets::{Paragraph, Widget, Wrap};
 
 use super::keys::BAR;
-use super::sample::{Entry, Node};
 use super::schemes::Look;
 use super::state::{Drawn, Mode, State, Target};
 use crate::processes::size;

@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
+use daemon::processes::sample::{Entry, Id, News, Node, Sample};
 use node::api::job::Description;
 use ratatui::layout::Rect;
 
@@ -10,7 +11,6 @@ use super::keys::Command;
 use super::menu::Menu;
 use super::pages::Page;
 use super::rows::{Filter, Line, Order, lines};
-use super::sample::{Entry, Id, News, Node, Sample};
 use super::settings::Settings;
 
 /// Loads of a node that its graph can show.

@@ -103,9 +103,9 @@ impl Evictor {
         }
         let lives = |process| i32::try_from(process).is_ok_and(|pid| looked.contains_key(&pid));
         let mut foresight = Foresight::default();
-        let passed = self.moves.end_round(lives, &mut foresight, now);
+        let interval = self.moves.end_round(lives, &mut foresight, now);
         // Where looks are late, so are orders.
-        foresight.reaction += passed.saturating_sub(STEP).as_secs_f64();
+        foresight.reaction += interval.saturating_sub(STEP).as_secs_f64();
         lock(&self.daemon.other_moves).record(&self.daemon, &looked);
         lock(&self.daemon.looked).clone_from(&looked);
         if self.daemon.config.balance.migrate {
@@ -205,7 +205,7 @@ fn number(pid: i32) -> u64 {
 }
 
 /// Moves a process of the job of this home proxy for the reason `why`, and waits for what comes of it.
-pub(crate) fn migrate(proxy: i32, pid: i32, to: &str, why: &str) -> anyhow::Result<()> {
+fn migrate(proxy: i32, pid: i32, to: &str, why: &str) -> anyhow::Result<()> {
     let migrated = job::migrate_because(proxy, pid, to, why)?;
     match migrated.stayed.into_iter().next() {
         Some((_, why)) => bail!("{why}"),

@@ -19,7 +19,7 @@ const CHARGE_MAX: f64 = BUDGET_SECONDS + 600.0 * BUDGET_SHARE;
 const EVENT_LETTERS_MAX: usize = 1024;
 
 /// Returns a figure of a job within sane bounds.
-pub(super) fn sane(figure: f64) -> f64 {
+pub(crate) fn sane(figure: f64) -> f64 {
     match figure.is_finite() {
         true => figure.clamp(0.0, FIGURE_MAX),
         false => 0.0,

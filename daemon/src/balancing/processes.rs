@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use cluster::learned::Usage;
 use cluster::link::Traffic;
 use cluster::load::NodeId;
-use node::api::job::{self, Client, HOME_NODE, Kept, Listing, Process};
+use node::api::job::{self, Client, HOME_NODE, Kept, Listing, Move, Process};
 use rand::seq::SliceRandom;
 use sys::thread::lock;
 
@@ -28,7 +28,7 @@ const NOT_OURS: Duration = Duration::from_secs(60);
 const SILENT: Duration = Duration::from_secs(10);
 
 /// A process as its job has last listed it.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Looked {
     /// Pid of its home proxy.
     pub(crate) proxy: i32,
@@ -42,7 +42,11 @@ pub(crate) struct Looked {
     pub(crate) is_reported: bool,
     /// The cores that it holds.
     pub(crate) cores: f64,
+    /// Its start time, the seconds since then, the number of its moves, and the latest.
+    pub(crate) began: u64,
+    pub(crate) age: f64,
     pub(crate) moves: u32,
+    pub(crate) last_move: Option<Move>,
     /// Whether it is in transit.
     pub(crate) leaving: bool,
     /// Whether it may be evicted, and to which nodes besides home; `None`: all.
@@ -138,7 +142,10 @@ fn look_at(daemon: &Daemon, proxy: i32, uid: u32, listing: &Listing) -> Vec<(i32
             },
             is_reported: process.memory.is_some(),
             cores: sane(process.cores),
+            began: process.began,
+            age: process.age,
             moves: process.moves,
+            last_move: process.last_move.clone(),
             leaving: process.moving,
             is_movable: listing.kept != Kept::Locked && !process.bound,
             allowed: allowed.clone(),
@@ -172,13 +179,10 @@ pub(crate) fn owner(pid: i32) -> Option<u32> {
     found.ok().map(|found| found.uid())
 }
 
-/// The title of a compiler or the first word of another command, without characters that could control a terminal.
-fn name(process: &Process) -> String {
+/// The title of a compiler or the name of another program, without characters that could control a terminal.
+pub(crate) fn name(process: &Process) -> String {
     const LETTERS_MAX: usize = 64;
-    let name = process
-        .title
-        .as_deref()
-        .unwrap_or(job::program_name(&process.command));
+    let name = process.title.as_deref().unwrap_or(process.program_name());
     let letters = name.chars().take(LETTERS_MAX);
     job::shown(&String::from_iter(letters))
 }

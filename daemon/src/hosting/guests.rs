@@ -47,6 +47,7 @@ fn read(pid: u32, home: &str) -> Option<Guest> {
         uid: fs::metadata(&directory).ok()?.uid(),
         command: command(&words, &stat),
         title: node::compilers::title(&words),
+        name: Stat::of(&stat).name().unwrap_or_default().to_owned(),
         ..Guest::default()
     };
     with_usage(guest, &stat)

@@ -23,8 +23,8 @@ use tokio::time::{sleep, timeout};
 /// Connections at once; one more is closed.
 const AT_ONCE: usize = 16;
 /// Longest time for a request to come, and for all of it with the answer.
-pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-pub(crate) const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Largest head of a request in bytes (hyper has no smaller limit), and most lines of it.
 const HEAD_BYTES_MAX: usize = 8192;
 const HEADERS_MAX: usize = 64;

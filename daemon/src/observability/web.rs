@@ -1,48 +1,53 @@
-//! The web page of this node: its cluster, and this node's processes, which are moved by dragging.
+//! The web page of this node: nodes, processes and events.
 //!
 //! | request | answer |
 //! |---|---|
-//! | `GET /` | the page, `web/page.html` |
-//! | `GET /api/state` | nodes, processes, guests and events as they are now |
+//! | `GET /` | the page: `web/page.html` with its style and script |
+//! | `GET /api/state` | the latest sample of nodes and processes, with its age |
+//! | `GET /api/events/RUN/NUMBER` | the events after that one; all, if it is of another run of the daemon |
 //! | `GET /api/history` | load and memory of the nodes in the last hour |
-//! | `POST /api/move/PID/NODE` | moves a process |
+//! | `POST /api/move/PID/BEGAN/NODE` | moves the process with this pid and start time |
+//! | `POST /api/signal/PID/BEGAN/SIGNAL` | sends it a signal |
 //!
-//! The page has no secret and can be read by all who can connect; the rest needs the token that
-//! `mosctl web` prints. It is made when the daemon starts, and is on no disk.
+//! The page has no secret and can be read by all who can connect; the rest needs the token that `mosctl web` prints.
 
+mod actions;
 mod guard;
 mod history;
+mod samples;
 mod state;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context;
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
+use node::api::daemon::Event;
 use protocol::transport::key_bytes::{random_bytes, to_hex};
 use serde::Serialize;
 use sys::thread::lock;
-use tokio::sync::{Semaphore, oneshot};
-use tokio::time::timeout;
 
-use super::http::{self, CONNECTION_TIMEOUT, REQUEST_TIMEOUT, says};
-use crate::balancing::evictor;
+use super::http;
+use crate::state::State;
 use crate::{Daemon, STACK_BYTES};
+use actions::Actions;
 use guard::{Refusal, Token};
 use history::History;
+use samples::Samples;
 
-/// The page: HTML, style and script. `NONCE` becomes a random text that allows its own script only.
-const PAGE: &str = include_str!("web/page.html");
-/// Processes that the page moves at once.
-const MOVES_MAX: usize = 8;
-/// Longest time that an answer waits for a move, less than a connection has left when its request has come;
-/// after that the events tell what comes of it.
-const MOVE_WAIT: Duration = CONNECTION_TIMEOUT
-    .saturating_sub(REQUEST_TIMEOUT)
-    .saturating_sub(Duration::from_secs(1));
+const STYLE: &str = include_str!("web/page.css");
+/// The scripts, each of which uses only those before it.
+const SCRIPT: &str = concat!(
+    include_str!("web/page/basics.js"),
+    include_str!("web/page/connection.js"),
+    include_str!("web/page/events.js"),
+    include_str!("web/page/table.js"),
+    include_str!("web/page/nodes.js"),
+    include_str!("web/page/actions.js"),
+    include_str!("web/page/main.js"),
+);
 
 /// Address and token of the page.
 #[derive(Debug)]
@@ -52,9 +57,10 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    /// A page with a new token.
-    pub(crate) fn new(address: SocketAddr) -> anyhow::Result<Page> {
-        let token = Token::new().context("make a token for the web page")?;
+    /// A page with the token of this `state`.
+    pub(crate) fn new(address: SocketAddr, state: &State) -> anyhow::Result<Page> {
+        let token = state.web_token().and_then(Token::new);
+        let token = token.context("make a token for the web page")?;
         Ok(Page { address, token })
     }
 
@@ -78,7 +84,8 @@ impl Page {
 struct Web {
     daemon: Arc<Daemon>,
     history: Arc<History>,
-    moves: Arc<Semaphore>,
+    samples: Samples,
+    actions: Actions,
     /// Name of this node.
     own_name: String,
 }
@@ -98,20 +105,21 @@ fn serve(daemon: &Arc<Daemon>, listener: TcpListener) -> anyhow::Result<()> {
     let web = Arc::new(Web {
         daemon: Arc::clone(daemon),
         history,
-        moves: Arc::new(Semaphore::new(MOVES_MAX)),
+        samples: Samples::start(daemon)?,
+        actions: Actions::new(daemon),
         own_name: daemon.own_entry().map(|own| own.name).unwrap_or_default(),
     });
     http::run(listener, move |request| {
         let web = Arc::clone(&web);
         async move {
             let answer = web.answer(&request).await;
-            guarded(answer.unwrap_or_else(Refusal::into_response))
+            guarded(answer.unwrap_or_else(Refusal::into_response), web.run())
         }
     })
 }
 
-/// Adds what keeps other pages away from an answer.
-fn guarded(mut response: Response<String>) -> Response<String> {
+/// Adds what keeps other pages away from an answer, and the text of this `run` of the daemon.
+fn guarded(mut response: Response<String>, run: &str) -> Response<String> {
     for (name, value) in [
         ("x-content-type-options", "nosniff"),
         ("x-frame-options", "DENY"),
@@ -125,6 +133,9 @@ fn guarded(mut response: Response<String>) -> Response<String> {
             .headers_mut()
             .insert(name, HeaderValue::from_static(value));
     }
+    if let Ok(run) = HeaderValue::try_from(run) {
+        response.headers_mut().insert("homenode-run", run);
+    }
     response
 }
 
@@ -135,16 +146,30 @@ impl Web {
         if path == "/" && request.method() == Method::GET {
             return page();
         }
-        let token = self.daemon.web.as_ref().map(|page| &page.token);
-        guard::check_caller(request.headers(), token)?;
+        guard::check_caller(request.headers(), self.token())?;
         let parts: Vec<&str> = path.split('/').skip(1).collect();
         match (request.method(), parts.as_slice()) {
-            (&Method::GET, ["api", "state"]) => json(&state::of(&self.daemon)),
+            (&Method::GET, ["api", "state"]) => {
+                let taken = self.samples.latest().await.ok_or_else(no_sample)?;
+                let (age, state) = (taken.at.elapsed().as_secs_f64(), &taken.state);
+                json(&Aged { age, state })
+            }
+            (&Method::GET, ["api", "events", run, number]) => json(&self.events(run, number)),
             (&Method::GET, ["api", "history"]) => json(&self.history.told()),
-            (&Method::POST, ["api", "move", pid, to]) => self.migrate(pid, to).await,
-            (_, ["api", "state" | "history"] | ["api", "move", ..]) => Err(Refusal::new(
+            (&Method::POST, ["api", "move", pid, began, to]) => {
+                let state = &self.samples.recent().await.ok_or_else(no_sample)?.state;
+                let process = actions::find(state, pid, began)?;
+                self.actions.migrate(state, process, to).await
+            }
+            (&Method::POST, ["api", "signal", pid, began, signal]) => {
+                let state = &self.samples.recent().await.ok_or_else(no_sample)?.state;
+                let process = actions::find(state, pid, began)?;
+                self.actions.signal(process, signal).await
+            }
+            (&Method::POST, ["api", "state" | "events" | "history", ..])
+            | (&Method::GET, ["api", "move" | "signal", ..]) => Err(Refusal::new(
                 StatusCode::METHOD_NOT_ALLOWED,
-                "GET state and history, POST moves.",
+                "GET state, events and history; POST moves and signals.",
             )),
             _ => Err(Refusal::new(
                 StatusCode::NOT_FOUND,
@@ -153,63 +178,53 @@ impl Web {
         }
     }
 
-    /// Moves a process of this node's jobs, and waits for what comes of it.
-    async fn migrate(&self, pid: &str, to: &str) -> Result<Response<String>, Refusal> {
-        let process = pid.parse().ok().and_then(|pid: i32| {
-            let looked = lock(&self.daemon.looked);
-            looked.get(&pid).map(|process| (pid, process.clone()))
-        });
-        let Some((pid, process)) = process else {
-            let text = format!("There is no process {pid} of this node's jobs.");
-            return Err(Refusal::new(StatusCode::NOT_FOUND, text));
-        };
-        if self.daemon.id_of(to).is_none() {
-            let text = format!("There is no node {to}.");
-            return Err(Refusal::new(StatusCode::NOT_FOUND, text));
-        }
-        let Ok(place) = Arc::clone(&self.moves).try_acquire_owned() else {
-            let text = format!("{MOVES_MAX} processes are moving already: try again.");
-            return Err(Refusal::new(StatusCode::TOO_MANY_REQUESTS, text));
-        };
-        let (daemon, to) = (Arc::clone(&self.daemon), to.to_owned());
-        let (done, outcome) = oneshot::channel();
-        let started = sys::thread::spawn("web move", STACK_BYTES, move || {
-            let moved = evictor::migrate(process.proxy, pid, &to, "requested on the web page");
-            let what = format!("process {pid} ({})", process.name);
-            let text = match &moved {
-                Ok(()) => format!("{what} has moved to node {to}: by hand, on the web page"),
-                Err(error) => format!("{what} has not moved to node {to}: {error:#}"),
-            };
-            daemon.event(&text);
-            drop(place);
-            // Fails if the answer has been sent: the events have it.
-            let _ = done.send((moved.is_ok(), text));
-        });
-        if let Err(error) = started {
-            let text = format!("No thread for the move: {error}.");
-            return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text));
-        }
-        let (status, text) = match timeout(MOVE_WAIT, outcome).await {
-            Ok(Ok((true, text))) => (StatusCode::OK, text),
-            Ok(Ok((false, text))) => (StatusCode::CONFLICT, text),
-            Ok(Err(_)) => (
-                StatusCode::INTERNAL_SERVER_ERROR,
-                "The move was given up.".to_owned(),
-            ),
-            Err(_) => (
-                StatusCode::ACCEPTED,
-                format!("process {pid} is still moving"),
-            ),
-        };
-        Ok(says(status, text))
+    fn token(&self) -> Option<&Token> {
+        self.daemon.web.as_ref().map(|page| &page.token)
     }
+
+    fn run(&self) -> &str {
+        self.token().map_or("", Token::run)
+    }
+
+    /// Returns the events that a page lacks which has those of a `run` up to this `number`.
+    fn events(&self, run: &str, number: &str) -> Vec<Event> {
+        let seen = number.parse().ok().filter(|_| run == self.run());
+        let events = lock(&self.daemon.events);
+        let first = events.partition_point(|event| Some(event.number) <= seen);
+        events.range(first..).cloned().collect()
+    }
+}
+
+fn no_sample() -> Refusal {
+    Refusal::new(
+        StatusCode::SERVICE_UNAVAILABLE,
+        "the jobs have not answered yet",
+    )
+}
+
+/// A sample, and the seconds since it was taken.
+#[derive(Serialize)]
+struct Aged<'a> {
+    age: f64,
+    #[serde(flatten)]
+    state: &'a state::State,
+}
+
+/// Returns the page. The `nonce` allows its own style and script, and no other.
+fn html(nonce: &str) -> String {
+    format!(
+        include_str!("web/page.html"),
+        nonce = nonce,
+        style = STYLE,
+        script = SCRIPT
+    )
 }
 
 fn page() -> Result<Response<String>, Refusal> {
     let unavailable =
         |error: std::io::Error| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string());
     let nonce = to_hex(&random_bytes().map_err(unavailable)?);
-    let mut response = Response::new(PAGE.replace("NONCE", &nonce));
+    let mut response = Response::new(html(&nonce));
     let policy = format!(
         "default-src 'none'; script-src 'nonce-{nonce}'; style-src 'nonce-{nonce}'; connect-src 'self'; \
          img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
@@ -241,6 +256,7 @@ mod tests {
 
     #[test]
     fn the_page_is_one_file_that_loads_nothing() {
+        let page = html("NONCE");
         for outside in [
             "http://",
             "https://",
@@ -248,20 +264,61 @@ mod tests {
             "@import",
             "url(",
             "innerHTML",
+            "outerHTML",
+            "insertAdjacentHTML",
         ] {
-            assert!(!PAGE.contains(outside), "{outside}");
+            assert!(!page.contains(outside), "{outside}");
         }
         assert_eq!(
-            PAGE.matches("nonce=\"NONCE\"").count(),
+            page.matches("nonce=\"NONCE\"").count(),
             2,
             "style and script"
         );
     }
 
+    /// Relative luminance of a colour such as `#1c2330`, by WCAG 2.
+    fn luminance(colour: &str) -> f64 {
+        let part = |at: usize| {
+            let value = f64::from(u8::from_str_radix(&colour[at..at + 2], 16).unwrap()) / 255.0;
+            match value <= 0.040_45 {
+                true => value / 12.92,
+                false => ((value + 0.055) / 1.055).powf(2.4),
+            }
+        };
+        0.2126 * part(1) + 0.7152 * part(3) + 0.0722 * part(5)
+    }
+
+    #[test]
+    fn every_colour_of_text_has_the_contrast_of_wcag_aa_on_every_ground() {
+        let colours = |kind: &str| {
+            let of_kind = STYLE.split(kind).skip(1);
+            let defined = of_kind.filter_map(|rest| rest.split_once(';')?.0.split_once(": #"));
+            Vec::from_iter(defined.map(|(name, digits)| (name, luminance(&format!("#{digits}")))))
+        };
+        let (inks, grounds) = (colours("--ink-"), colours("--ground-"));
+        assert!(
+            inks.len() >= 10 && grounds.len() >= 8,
+            "{inks:?} {grounds:?}"
+        );
+        // The light scheme, and then the dark one.
+        for (inks, grounds) in inks
+            .chunks(inks.len() / 2)
+            .zip(grounds.chunks(grounds.len() / 2))
+        {
+            for (ink, one) in inks {
+                for (ground, other) in grounds {
+                    let ratio = (one.max(*other) + 0.05) / (one.min(*other) + 0.05);
+                    assert!(ratio >= 4.5, "{ink} on {ground}: {ratio:.2}");
+                }
+            }
+        }
+        assert!(!STYLE.contains(" opacity:"), "that would lessen it");
+    }
+
     #[test]
     fn the_address_is_one_that_can_be_opened() {
         let url = |address: &str, own: Option<&str>| {
-            let page = Page::new(address.parse().unwrap()).unwrap();
+            let page = Page::new(address.parse().unwrap(), &State::of_job()).unwrap();
             let url = page.url(own.map(|own| own.parse().unwrap()));
             let (address, token) = url.split_once("/#").unwrap();
             assert_eq!(token.len(), 64);

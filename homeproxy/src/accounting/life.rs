@@ -31,6 +31,8 @@ pub(crate) struct Stay {
     pub(crate) since: Instant,
     /// Number of earlier moves.
     pub(crate) moves: u32,
+    /// The latest of them: from which node, to which, and when.
+    pub(crate) last_move: Option<(u32, u32, Instant)>,
     /// Reason why the latest attempt to move it failed.
     pub(crate) refused: Option<reasons::Reason>,
 }
@@ -126,8 +128,10 @@ impl Lives {
         let (from, stopped_us) = (life.stay.node, entry.us_of(since));
         let closed = life.enter(entry.pid, Phase::Moves { from, stopped_us }, stopped_us);
         // To its user the near host is home.
-        let is_move = node != HOME_NODE || from != HOME_NODE;
-        life.stay.moves = life.stay.moves.saturating_add(is_move.into());
+        if node != HOME_NODE || from != HOME_NODE {
+            life.stay.moves = life.stay.moves.saturating_add(1);
+            life.stay.last_move = Some((from, node, entry.now));
+        }
         life.arrive(node, entry.now);
         Some(closed)
     }
@@ -140,6 +144,7 @@ impl Life {
                 node,
                 since: entry.now,
                 moves: 0,
+                last_move: None,
                 refused: None,
             },
             earlier: VecDeque::new(),

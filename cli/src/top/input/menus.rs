@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use daemon::processes::sample::{Entry, Id};
 use nix::sys::signal::Signal;
 use ratatui::crossterm::event::KeyCode;
 
@@ -9,7 +10,6 @@ use crate::processes::size;
 use crate::top::columns::{COLUMNS, Spec, arranged, named};
 use crate::top::keys::Command;
 use crate::top::menu::{Menu, Outcome};
-use crate::top::sample::{Entry, Id};
 use crate::top::schemes::SCHEMES;
 use crate::top::settings::Settings;
 use crate::top::state::{Action, Mode, Processor, Purpose, State};
@@ -277,7 +277,7 @@ fn words(targets: &[&Entry]) -> String {
     match targets {
         [Entry { row, .. }] => {
             let process = &row.process;
-            let letters = node::api::job::program_name(&process.command).chars();
+            let letters = process.program_name().chars();
             let name: String = letters.take(16).collect();
             format!("process {} ({})", process.pid, node::api::job::shown(&name))
         }

@@ -1,9 +1,9 @@
 //! Finding processes and nodes by what the user types.
 
+use daemon::processes::sample::Id;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use super::edit;
-use crate::top::sample::Id;
 use crate::top::state::{Action, Mode, State};
 
 impl State {

@@ -1,8 +1,8 @@
+use daemon::processes::sample::{Node, Sample};
 use ratatui::layout::Rect;
 
 use super::*;
 use crate::processes::tests::row;
-use crate::top::sample::{Node, Sample};
 use crate::top::settings::Settings;
 use crate::top::state::{Answer, Processor, Question};
 

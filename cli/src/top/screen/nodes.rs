@@ -1,11 +1,11 @@
 //! Nodes: for each a bar of the cores that programs want, one of memory, its link, and a graph of its load.
 
+use daemon::processes::sample::Node;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::{Color, Modifier, Style};
 
 use crate::processes::size;
-use crate::top::sample::Node;
 use crate::top::schemes::Look;
 use crate::top::state::{Drawn, State, Target};
 

@@ -1,12 +1,12 @@
 //! The table of processes. Only lines that are seen are made.
 
+use daemon::processes::sample::{Entry, News};
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::Span;
 
 use crate::top::columns::{Spec, fitting};
-use crate::top::sample::{Entry, News};
 use crate::top::schemes::Look;
 use crate::top::state::{Drawn, State, Target};
 

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use daemon::processes::sample::{Entry, News, Node, Sample};
 use node::api::job::{Description, Stay};
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
@@ -9,7 +10,6 @@ use ratatui::crossterm::event::{KeyCode, KeyEvent};
 
 use super::*;
 use crate::processes::tests::row;
-use crate::top::sample::{Entry, News, Node, Sample};
 use crate::top::schemes::SCHEMES;
 use crate::top::settings::Settings;
 use crate::top::state::{Answer, Details};
@@ -39,6 +39,7 @@ fn nodes(count: usize) -> Vec<Node> {
         memory_used: 1 << 30,
         is_known: true,
         link: None,
+        ..Node::default()
     };
     (1..=count).map(node).collect()
 }

@@ -298,6 +298,9 @@ pub struct Guest {
     /// See [`compilers::title`](crate::compilers::title).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub title: Option<String>,
+    /// The name that the process has itself.
+    #[serde(default)]
+    pub name: String,
     /// Start time on this node, in clock ticks since the kernel's start.
     pub began: u64,
     /// CPU time on this node, in seconds.

@@ -13,7 +13,7 @@ use super::server::Serving;
 pub use client::{Client, all, ask_all, listen, listen_in_namespace, migrate_all, migrate_because};
 
 /// Longest request or answer in bytes.
-pub const LINE_BYTES_MAX: u64 = 24 << 20;
+pub const LINE_BYTES_MAX: u64 = 32 << 20;
 /// Most processes in one listing; the others are only counted.
 pub const PROCESSES_MAX: usize = 4096;
 /// Most bytes of a command or a reason in a listing. As JSON six times that, so that a full listing fits
@@ -167,12 +167,6 @@ pub fn shown(text: &str) -> String {
         .collect()
 }
 
-/// Returns the file name in the first word of a command.
-pub fn program_name(command: &str) -> &str {
-    let word = command.split(' ').next().unwrap_or_default();
-    word.rsplit('/').next().unwrap_or_default()
-}
-
 /// A job's processes.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Listing {
@@ -229,6 +223,17 @@ pub struct Stay {
     pub seconds: f64,
 }
 
+/// A move of a process.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Move {
+    /// Name of the node that it has left.
+    pub from: String,
+    /// Name of the node to which it has gone.
+    pub to: String,
+    /// Seconds since then.
+    pub age: f64,
+}
+
 /// What becomes of the processes that share memory with one that moves.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -275,6 +280,9 @@ pub struct Process {
     /// See [`compilers::title`](crate::compilers::title).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub title: Option<String>,
+    /// Working directory, cut likewise; `None`: it is not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub directory: Option<String>,
     /// Start time, in clock ticks since the kernel's start: with the pid, it identifies the
     /// process.
     pub began: u64,
@@ -286,6 +294,9 @@ pub struct Process {
     pub host: String,
     /// Number of moves so far.
     pub moves: u32,
+    /// The latest of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_move: Option<Move>,
     /// Seconds since it began or came there.
     pub stay: f64,
     /// Whether the process is in transit.
@@ -334,9 +345,44 @@ pub struct Process {
     pub name: String,
 }
 
+impl Process {
+    /// Returns the file name of its program. The first word of the command has that in full, unless the path has a
+    /// space; then the process's own name stands in.
+    pub fn program_name(&self) -> &str {
+        let word = self.command.split(' ').next().unwrap_or_default();
+        let file = word.rsplit('/').next().unwrap_or_default();
+        match file.starts_with(&self.name) {
+            true => file,
+            false => &self.name,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_program_is_named_whatever_its_path() {
+        for (command, name, expected) in [
+            ("/bin/sleep 1", "sleep", "sleep"),
+            (
+                "./a-name-of-many-letters 1",
+                "a-name-of-many-",
+                "a-name-of-many-letters",
+            ),
+            ("/opt/my tools/sim 3", "sim", "sim"),
+            ("./my program -x", "my program", "my program"),
+            ("/bin/sh -c x", "", "sh"),
+        ] {
+            let process = Process {
+                command: command.to_owned(),
+                name: name.to_owned(),
+                ..Process::default()
+            };
+            assert_eq!(process.program_name(), expected);
+        }
+    }
 
     #[test]
     fn a_full_listing_fits_its_line() {
@@ -348,6 +394,12 @@ mod tests {
             uid: u32::MAX,
             command: text.clone(),
             title: Some(text[..crate::compilers::TITLE_BYTES_MAX].to_owned()),
+            directory: Some(text.clone()),
+            last_move: Some(Move {
+                from: "n".repeat(64),
+                to: "n".repeat(64),
+                age: 1.0 / 3.0,
+            }),
             began: u64::MAX,
             age: f64::MAX,
             node: u32::MAX,

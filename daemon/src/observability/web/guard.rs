@@ -9,11 +9,19 @@ use std::net::{IpAddr, Ipv6Addr};
 use hyper::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, ORIGIN};
 use hyper::{Response, StatusCode};
 use protocol::transport::key_bytes::{random_bytes, to_hex};
+use ring::hmac;
 
 use crate::observability::http::says;
 
-/// Secret of those who may use the page: 256 random bits.
-pub(super) struct Token(String);
+/// Secret of those who may use the page: 256 random bits, which outlast the daemon.
+///
+/// A page goes on asking when its daemon has ended, and any user of this machine may take the port then. So the page
+/// sends only a *pass*: the HMAC-SHA256 by the token of a random text that each run of the daemon has for itself.
+pub(super) struct Token {
+    text: String,
+    run: String,
+    pass: String,
+}
 
 impl std::fmt::Debug for Token {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -22,18 +30,28 @@ impl std::fmt::Debug for Token {
 }
 
 impl Token {
-    pub(super) fn new() -> std::io::Result<Token> {
-        Ok(Token(to_hex(&random_bytes()?)))
+    pub(super) fn new(text: String) -> std::io::Result<Token> {
+        let run = to_hex(&random_bytes()?);
+        let key = hmac::Key::new(hmac::HMAC_SHA256, text.as_bytes());
+        let signed = hmac::sign(&key, run.as_bytes());
+        let pass = to_hex(signed.as_ref().try_into().map_err(std::io::Error::other)?);
+        Ok(Token { text, run, pass })
     }
 
     pub(super) fn text(&self) -> &str {
-        &self.0
+        &self.text
     }
 
-    /// Whether `text` is the token. The time that this takes tells nothing about it: hashes are
+    /// Returns the text of this run of the daemon, which is no secret.
+    pub(super) fn run(&self) -> &str {
+        &self.run
+    }
+
+    /// Whether `text` is the token or its pass. The time that this takes tells nothing about them: hashes are
     /// compared in constant time, and a guess does not determine its hash's first bytes.
     fn is(&self, text: &[u8]) -> bool {
-        blake3::hash(self.0.as_bytes()) == blake3::hash(text)
+        let is_it = |secret: &&String| blake3::hash(secret.as_bytes()) == blake3::hash(text);
+        [&self.text, &self.pass].iter().any(is_it)
     }
 }
 
@@ -165,8 +183,15 @@ mod tests {
     }
 
     #[test]
+    fn a_pass_opens_one_run_only() {
+        let [first, second] = [(); 2].map(|()| Token::new("7".repeat(64)).unwrap());
+        assert!(first.is(first.pass.as_bytes()));
+        assert!(!second.is(first.pass.as_bytes()) && !second.is(second.run().as_bytes()));
+    }
+
+    #[test]
     fn strangers_and_other_pages_are_refused() {
-        let token = Token::new().unwrap();
+        let token = Token::new("7".repeat(64)).unwrap();
         let right = format!("Bearer {}", token.text());
         let check = |more: &[(&'static str, &str)]| {
             let all = [&[("host", "127.0.0.1:9")], more].concat();

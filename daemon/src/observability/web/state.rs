@@ -1,121 +1,170 @@
-//! The present as the web page gets it.
+//! Nodes and processes as the web page gets them.
 
-use node::api::daemon::{Event, Node};
+use std::collections::{HashMap, HashSet};
+
+use node::api::job::HOME_NODE;
 use serde::Serialize;
-use sys::thread::lock;
 
-use crate::hosting::guests;
-use crate::{Daemon, api};
+use crate::balancing::processes::name;
+use crate::processes::sample::{self, Entry, Id, Sample};
 
 /// Most processes that are told; the others are counted.
-const PROCESSES_MAX: usize = 5000;
-/// Latest events that are told.
-const EVENTS_MAX: usize = 50;
+const PROCESSES_MAX: usize = 10_000;
 
 #[derive(Debug, Serialize)]
-pub(super) struct Present {
+pub(super) struct State {
     /// Name of this node.
     node: String,
-    nodes: Vec<NodeState>,
-    /// Processes of this node's jobs, wherever they run.
-    processes: Vec<Process>,
+    pub(super) nodes: Vec<Node>,
+    pub(super) processes: Vec<Process>,
     /// Number of those that are not told.
-    left_out: usize,
-    /// Processes of other nodes that run here.
-    guests: Vec<Guest>,
-    /// Latest last.
-    events: Vec<Event>,
+    left_out: u64,
+    /// Why some may be missing or old.
+    failure: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
-struct NodeState {
-    name: String,
+pub(super) struct Node {
+    pub(super) name: String,
     /// `up`, `drains` or `silent`.
-    state: &'static str,
-    /// The rest is `None` until the node has reported it.
-    cores: Option<u16>,
-    runnable: Option<f32>,
-    memory: Option<u64>,
-    memory_free: Option<u64>,
+    pub(super) state: &'static str,
+    /// `None` until the node has reported it.
+    load: Option<Load>,
     /// Round-trip time and throughput from this node, in words.
     link: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
-struct Process {
-    pid: i32,
-    name: String,
-    /// Name of the node where it runs; `None`: the node has left.
-    host: Option<String>,
+struct Load {
+    cores: f64,
+    runnable: f64,
     memory: u64,
-    /// Whether it wants a core.
-    busy: bool,
-    moving: bool,
+    memory_used: u64,
+    /// Seconds since it was measured.
+    age: f64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Kind {
+    /// Of an ordinary job of this machine, wherever it runs.
+    Ordinary,
+    /// Of a whole job or a task.
+    Whole,
+    /// Of a job of another node.
+    Guest,
 }
 
 #[derive(Debug, Serialize)]
-struct Guest {
-    /// At home.
-    pid: i32,
-    name: String,
-    home: String,
-    memory: u64,
+pub(super) struct Process {
+    pub(super) pid: i32,
+    pub(super) began: u64,
+    parent: i32,
+    pub(super) kind: Kind,
+    pub(super) name: String,
+    user: String,
+    #[serde(skip)]
+    pub(super) uid: u32,
+    pub(super) home: String,
+    /// Name of the node on which it runs.
+    host: String,
+    is_away: bool,
+    state: Option<char>,
+    /// In per cent of a core.
+    cpu: f64,
+    /// CPU time in seconds.
+    time: f64,
+    memory: Option<u64>,
+    /// That in per cent of the memory of its node.
+    share: Option<f64>,
+    nice: i32,
+    threads: u64,
+    moves: u32,
+    moving: bool,
+    /// Why it stays where it is.
+    why: Option<String>,
+    directory: Option<String>,
+    command: String,
+    /// Whether its job has not answered, so that all this is from an earlier sample.
+    is_old: bool,
 }
 
-/// Returns the present; nothing but events if this node has left its cluster.
-pub(super) fn of(daemon: &Daemon) -> Present {
-    let (node, nodes) = match api::status(daemon) {
-        Ok(status) => (status.name, status.nodes),
-        Err(_) => Default::default(),
-    };
-    let members = lock(&daemon.members).clone();
-    let looked = lock(&daemon.looked).clone();
-    let mut processes: Vec<Process> = looked
-        .iter()
-        .map(|(pid, process)| Process {
-            pid: *pid,
-            name: process.name.clone(),
-            host: members.by_id(process.here).map(|host| host.name.clone()),
-            memory: process.usage.memory,
-            busy: process.cores > 0.0,
-            moving: process.leaving,
-        })
-        .collect();
-    processes.sort_unstable_by_key(|process| process.pid);
-    let left_out = processes.len().saturating_sub(PROCESSES_MAX);
-    processes.truncate(PROCESSES_MAX);
-    let events = lock(&daemon.events);
-    let recent = events.iter().skip(events.len().saturating_sub(EVENTS_MAX));
-    Present {
-        node,
-        nodes: nodes.iter().map(of_node).collect(),
-        processes,
-        left_out,
-        guests: guests::list(daemon).into_iter().map(of_guest).collect(),
-        events: recent.cloned().collect(),
+impl State {
+    /// `node`: the name of this one. `old`: the processes of jobs that have not answered.
+    pub(super) fn of(node: String, sample: Sample, old: &HashSet<Id>, left_out: u64) -> State {
+        let known = sample.nodes.iter().filter(|node| node.is_known);
+        let memories: HashMap<&str, u64> = known.map(|it| (it.name.as_str(), it.memory)).collect();
+        let beyond = sample.entries.len().saturating_sub(PROCESSES_MAX);
+        let process = |entry: Entry| {
+            let all = memories.get(entry.row.process.host.as_str()).copied();
+            let is_old = old.contains(&entry.id());
+            Process::of(entry, all, is_old)
+        };
+        State {
+            node,
+            nodes: sample.nodes.iter().map(Node::of).collect(),
+            processes: sample
+                .entries
+                .into_iter()
+                .take(PROCESSES_MAX)
+                .map(process)
+                .collect(),
+            left_out: left_out.saturating_add(beyond as u64),
+            failure: sample.failure,
+        }
     }
 }
 
-fn of_node(node: &Node) -> NodeState {
-    let load = node.load.as_ref();
-    NodeState {
-        name: node.name.clone(),
-        state: node.state(),
-        cores: load.map(|load| load.cores),
-        runnable: load.map(|load| load.runnable),
-        memory: load.map(|load| load.memory),
-        memory_free: load.map(|load| load.memory_free),
-        link: node.link.summary(),
+impl Node {
+    fn of(node: &sample::Node) -> Node {
+        Node {
+            name: node.name.clone(),
+            state: node.state,
+            load: node.is_known.then_some(Load {
+                cores: node.cores,
+                runnable: node.runnable,
+                memory: node.memory,
+                memory_used: node.memory_used,
+                age: node.age,
+            }),
+            link: node.link_in_words.clone(),
+        }
     }
 }
 
-fn of_guest(guest: node::api::daemon::Guest) -> Guest {
-    Guest {
-        pid: guest.home_pid,
-        name: guest
-            .title
-            .unwrap_or_else(|| node::api::job::program_name(&guest.command).to_owned()),
-        home: guest.home,
-        memory: guest.memory,
+impl Process {
+    /// `all`: the memory of its node, in bytes.
+    fn of(entry: Entry, all: Option<u64>, is_old: bool) -> Process {
+        let (row, process) = (&entry.row, &entry.row.process);
+        let share = |(own, all): (u64, u64)| 100.0 * own as f64 / all.max(1) as f64;
+        Process {
+            pid: process.pid,
+            began: process.began,
+            parent: process.parent,
+            kind: match (entry.is_guest, entry.is_whole) {
+                (true, _) => Kind::Guest,
+                (_, true) => Kind::Whole,
+                _ => Kind::Ordinary,
+            },
+            name: name(process),
+            uid: process.uid,
+            is_away: process.node != HOME_NODE,
+            state: process.state,
+            cpu: row.percent_cpu,
+            time: process.cpu,
+            memory: process.memory,
+            share: process.memory.zip(all).map(share),
+            nice: process.nice,
+            threads: process.threads,
+            moves: process.moves,
+            moving: process.moving,
+            is_old,
+            user: entry.row.user,
+            home: entry.row.home,
+            host: entry.row.process.host,
+            why: entry.row.process.why,
+            directory: entry.row.process.directory,
+            command: entry.row.process.command,
+        }
     }
 }

@@ -3,55 +3,77 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use node::api::daemon::{self, Guest};
-use node::api::job::{self, HOME_NODE, Kept, Process};
+use node::api::daemon::{self, Guest, Status};
+use node::api::job::{self, HOME_NODE, Kept, Listing, Process};
 
-use crate::processes::{Names, Row, ask_daemon, listings, per, rows};
+use super::rows::{Names, Row, per, rows};
+
+/// Time limit for an answer of the node daemon.
+pub const DAEMON_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The node daemon's answer; `None`: there is no daemon, or it does not answer.
+/// `own`: the name of a job's own daemon, which is asked instead.
+pub fn ask_daemon<T>(
+    own: Option<&str>,
+    question: impl FnOnce(daemon::Client) -> anyhow::Result<T>,
+) -> Option<T> {
+    let client = daemon::Client::of_job(own).and_then(|client| client.within(DAEMON_TIMEOUT));
+    client.and_then(question).ok()
+}
 
 /// One sample.
 #[derive(Debug, Default)]
-pub(super) struct Sample {
+pub struct Sample {
     /// This node first.
-    pub(super) nodes: Vec<Node>,
+    pub nodes: Vec<Node>,
     /// Processes of all jobs that may be seen, and guests of other nodes.
-    pub(super) entries: Vec<Entry>,
+    pub entries: Vec<Entry>,
     /// Jobs or nodes that could not be asked.
-    pub(super) failure: Option<String>,
+    pub failure: Option<String>,
     /// Seconds since the last sample.
-    pub(super) passed: f64,
+    pub passed: f64,
 }
 
 /// A process.
 #[derive(Debug)]
-pub(super) struct Entry {
-    pub(super) row: Row,
+pub struct Entry {
+    /// What its job says, with the use since the last sample.
+    pub row: Row,
     /// Whether this node runs it for a job of another node.
-    pub(super) is_guest: bool,
+    pub is_guest: bool,
+    /// Whether it is of a whole job or a task: its pid is then one of its container.
+    pub is_whole: bool,
     /// Latest change since the first sample, and the seconds since then.
-    pub(super) news: Option<(News, f64)>,
-    /// Bytes in a second that it has read and written by calls at home; `None`: not asked for.
-    pub(super) read: Option<u64>,
-    pub(super) written: Option<u64>,
+    pub news: Option<(News, f64)>,
+    /// Bytes in a second that it has read by calls at home; `None`: not asked for.
+    pub read: Option<u64>,
+    /// Likewise, written.
+    pub written: Option<u64>,
 }
 
 /// Change of a process that may stand out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum News {
+pub enum News {
+    /// It was not in the sample before.
     Begun,
+    /// It was on another node.
     Moved,
+    /// It is in no sample any more.
     Ended,
 }
 
 /// A process, by pid and start time: no later one has both.
-pub(super) type Id = (i32, u64);
+pub type Id = (i32, u64);
 
 impl Entry {
-    pub(super) fn new(row: Row, is_guest: bool) -> Entry {
+    /// A process without a history.
+    pub fn new(row: Row, is_guest: bool) -> Entry {
         Entry {
             row,
             is_guest,
+            is_whole: false,
             news: None,
             read: None,
             written: None,
@@ -59,45 +81,53 @@ impl Entry {
     }
 
     /// Whether the process was there in the last sample, but not in this one.
-    pub(super) fn has_ended(&self) -> bool {
+    pub fn has_ended(&self) -> bool {
         matches!(self.news, Some((News::Ended, _)))
     }
 
-    pub(super) fn id(&self) -> Id {
+    /// Returns what identifies it.
+    pub fn id(&self) -> Id {
         (self.row.process.pid, self.row.process.began)
     }
 }
 
 /// Load of a node.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Node {
-    pub(super) name: String,
+pub struct Node {
+    /// Without control characters.
+    pub name: String,
     /// `up`, `drains` or `silent`.
-    pub(super) state: &'static str,
-    pub(super) cores: f64,
+    pub state: &'static str,
+    /// The cores that it offers.
+    pub cores: f64,
     /// Processes that want a core.
-    pub(super) runnable: f64,
+    pub runnable: f64,
     /// The node's own among them.
-    pub(super) runnable_own: f64,
+    pub runnable_own: f64,
     /// In bytes.
-    pub(super) memory: u64,
-    pub(super) memory_used: u64,
+    pub memory: u64,
+    /// Part of that which is in use.
+    pub memory_used: u64,
     /// Whether its load has been reported.
-    pub(super) is_known: bool,
+    pub is_known: bool,
     /// Round-trip time and throughput from this node, if they have been measured.
-    pub(super) link: Option<String>,
+    pub link: Option<String>,
+    /// The same, with units.
+    pub link_in_words: Option<String>,
+    /// Seconds since its load was measured.
+    pub age: f64,
 }
 
 impl Node {
     /// Share of its cores that programs want; more than 1 if they want more than there are.
-    pub(super) fn load(&self) -> f64 {
+    pub fn load(&self) -> f64 {
         self.runnable / self.cores.max(1.0)
     }
 }
 
 /// State remembered from the last sample.
 #[derive(Default)]
-pub(super) struct Sampler {
+pub struct Sampler {
     before: HashMap<Id, Before>,
     /// Time of the last sample.
     last: Option<Instant>,
@@ -121,32 +151,39 @@ struct Before {
 
 impl Sampler {
     /// Samples only these processes, if any are named.
-    pub(super) fn of(only: Vec<i32>) -> Sampler {
+    pub fn of(only: Vec<i32>) -> Sampler {
         Sampler {
             only,
             ..Sampler::default()
         }
     }
 
-    /// Takes a sample; with `has_bytes` also of what processes read and write, which takes more time.
-    pub(super) fn sample(&mut self, has_bytes: bool) -> Sample {
-        let (listings, mut failures) = match listings() {
-            Ok(found) => found,
-            Err(error) => (Vec::new(), vec![format!("{error:#}")]),
-        };
+    /// Makes a sample of the `listings` of jobs, and of the `failures` of others. `own`: the status of this node's
+    /// daemon, and its guests if it has listed them. With `has_bytes` it tells what processes read and write, which
+    /// takes more time.
+    pub fn sample(
+        &mut self,
+        (listings, mut failures): (Vec<Listing>, Vec<String>),
+        own: Option<(Status, Option<Vec<Guest>>)>,
+        has_bytes: bool,
+    ) -> Sample {
         let of_jobs: Vec<String> = listings
             .iter()
             .filter_map(|listing| listing.daemon.clone())
             .collect();
         let mut all: Vec<Entry> = Vec::new();
         for listing in listings {
-            let own = rows(listing, &mut self.names).into_iter();
-            all.extend(own.map(|row| Entry::new(row, false)));
+            let is_whole = listing.stand_ins.is_some();
+            let entry = |row| Entry {
+                is_whole,
+                ..Entry::new(row, false)
+            };
+            all.extend(rows(listing, &mut self.names).into_iter().map(entry));
         }
         // Without a daemon there are private nodes only, and no guests of others.
-        let status = ask_daemon(None, daemon::Client::status);
+        let (status, guests) = own.unzip();
         if let Some(status) = &status {
-            match ask_daemon(None, daemon::Client::guests) {
+            match guests.flatten() {
                 Some(guests) => {
                     let guests = guests.into_iter();
                     all.extend(guests.map(|guest| entry(guest, &status.name, &mut self.names)));
@@ -255,6 +292,7 @@ fn entry(guest: Guest, here: &str, names: &mut Names) -> Entry {
         uid: guest.uid,
         command: guest.command,
         title: guest.title,
+        name: guest.name,
         began: guest.began,
         node: HOME_NODE,
         host: here.to_owned(),
@@ -304,6 +342,8 @@ fn of_cluster(node: daemon::Node) -> Node {
                     node.link.throughput_text()
                 )
             }),
+            link_in_words: node.link.summary(),
+            age: node.age.unwrap_or(0.0),
             is_known: true,
         },
     }
@@ -335,10 +375,24 @@ fn private(entries: &[Entry]) -> Vec<Node> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
-    use crate::processes::tests::row;
+
+    fn row(pid: i32, node: u32) -> Row {
+        Row {
+            process: Process {
+                pid,
+                node,
+                host: node.to_string(),
+                memory: Some(3 << 19),
+                ..Process::default()
+            },
+            user: "ann".to_owned(),
+            home: "1".to_owned(),
+            kept: Kept::Free,
+            percent_cpu: 99.94,
+            forwarded_per_second: 12.0,
+        }
+    }
 
     fn own(row: Row) -> Entry {
         Entry::new(row, false)
@@ -349,7 +403,7 @@ mod tests {
         let mut sampler = Sampler::default();
         let began = Instant::now();
         let at = |cpu: f64, calls: u64, node: u32| {
-            let mut row = row(7, node, None);
+            let mut row = row(7, node);
             (row.process.cpu, row.process.calls) = (cpu, calls);
             [own(row)]
         };
@@ -377,7 +431,7 @@ mod tests {
 
     #[test]
     fn private_nodes_have_what_their_processes_use() {
-        let entries = [row(7, 2, None), row(8, 1, None), row(9, 2, None)].map(own);
+        let entries = [row(7, 2), row(8, 1), row(9, 2)].map(own);
         let nodes = private(&entries);
         let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
         assert_eq!(names, ["1", "2"]);
