@@ -36,3 +36,12 @@ fn a_signal_reaches_only_the_process_that_was_listed() {
     send(process.began, libc::SIGTERM).unwrap();
     assert_eq!(job.join().unwrap(), "143\n");
 }
+
+#[test]
+fn a_process_is_listed_with_its_working_directory() {
+    let said = super::output(
+        r#"mkdir 'a b'; $W sh -c 'cd "a b"; touch ready; exec sleep 999' & await 'test -e "a b/ready"'
+        mosps --json | grep -c "\"directory\": \"$PWD/a b\""; kill $!; wait 2> /dev/null"#,
+    );
+    assert!(said.trim().parse::<u32>().unwrap() >= 1, "{said}");
+}

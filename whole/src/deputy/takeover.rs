@@ -76,7 +76,7 @@ pub(super) fn take_over(
     if let Some(error) = told.errors.first() {
         bail!("{error}; the job goes on and keeps its changes, so mend that and attach again");
     }
-    deputy.with_mirror(|mirror| {
+    deputy.between_batches(|mirror| {
         deputy
             .host
             .send(&ToHost::Adopted(mirror.adopt(inventory, &told.diverted)))

@@ -146,6 +146,7 @@ fn list(deputy: &Deputy) -> Listing {
         uid: sys::process::ids().uid,
         command: cut(&process.command),
         name: cut(&process.name),
+        directory: process.directory.as_deref().map(cut),
         began: process.began,
         age: process.age.as_secs_f64(),
         stay: process.age.as_secs_f64(),

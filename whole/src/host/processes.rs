@@ -297,6 +297,12 @@ impl Processes {
                     words.trim_end().to_owned()
                 },
                 name,
+                directory: std::fs::read_link(format!("{directory}/cwd"))
+                    .ok()
+                    .map(|path| {
+                        let path = path.to_string_lossy();
+                        path[..path.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
+                    }),
                 state: stat.get(Field::State)?,
                 began: stat.get(Field::StartTicks)?,
                 age: uptime.saturating_sub(time(Field::StartTicks)?),

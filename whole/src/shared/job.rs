@@ -96,6 +96,7 @@ impl Spec {
             is_confined: false,
             command: Vec::new(),
             file: None,
+            executed: None,
             environment: Vec::new(),
             directory: "/".into(),
             umask: 0o022,

@@ -279,6 +279,7 @@ pub struct Process {
     pub parent: i32,
     pub name: String,
     pub command: String,
+    pub directory: Option<String>,
     pub state: char,
     /// In clock ticks since the start of the host's kernel.
     pub began: u64,
