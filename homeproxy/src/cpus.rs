@@ -1,13 +1,11 @@
-//! Which CPUs a guest sees, and on which it runs: `docs/design/cpus.md`.
+//! Which CPUs a guest sees: `docs/design/cpus.md`.
 //!
 //! A guest sees home's CPUs. If it may run on one with a higher number, it is shown that one as possible but offline.
 
 use std::fs;
 
-use image::Image;
-use node::api::job_setup::Setup;
 use node::resources::cpus;
-use protocol::messages::cpus::{CPUS_MAX, CpuNumbers, CpuQuestion, HostCpus};
+use protocol::messages::cpus::{CPUS_MAX, CpuNumbers, HostCpus};
 
 use crate::hosts::Host;
 use crate::process::deputy::{Deputy, DeputyThread};
@@ -15,9 +13,7 @@ use crate::process::deputy::{Deputy, DeputyThread};
 /// What the guests of a job are shown.
 pub(crate) struct Cpus {
     /// The number above home's possible CPUs; `None`: home has no sysfs.
-    possible: Option<u16>,
-    /// Whether the job has asked for all cores of its hosts.
-    uses_all: bool,
+    pub(crate) possible: Option<u16>,
 }
 
 /// The files of home that may have another text for a guest. [`procfs`](crate::procfs) serves their reads.
@@ -39,54 +35,28 @@ impl CpuFile {
 }
 
 impl Cpus {
-    pub(crate) fn new(setup: &Setup) -> Cpus {
+    pub(crate) fn new() -> Cpus {
         Cpus {
             possible: end(&cpus::listed("possible")),
-            uses_all: setup.best,
         }
     }
 
-    /// The number below which hosts are to keep all guests of the job.
-    pub(crate) fn bound(&self) -> Option<u16> {
-        self.possible.filter(|_| !self.uses_all)
-    }
-
-    /// Returns a line for the user if the [bound](Self::bound) leaves CPUs of `host` unused, or cannot be kept there.
+    /// Returns a line for the user if some programs are kept off some CPUs of `host`.
     pub(crate) fn remark_on(&self, host: &Host) -> Option<String> {
-        let (bound, cpus, name) = (self.bound()?, of(host)?, &host.name);
-        let usable = list(&cpus.usable);
-        (end(&cpus.online)? > bound).then(|| match end(&cpus.usable) > Some(bound) {
+        let (possible, usable, name) = (self.possible?, &of(host)?.usable, &host.name);
+        let low = CpuNumbers::from_iter(usable.range(..possible).copied());
+        (low != *usable).then(|| match low.is_empty() {
             true => format!(
-                "node {name} runs guests on CPUs {usable}, which home lacks: start a program that keeps a table for \
-                 each CPU there, with --on {name} --lock"
+                "node {name} runs guests on CPUs {}, which home lacks: a program that reads the number of its CPU can \
+                 start there, but not move there",
+                list(usable)
             ),
             false => format!(
-                "uses only CPUs {usable} of node {name}, since home has no higher numbers: -j uses all"
+                "a program that reads the number of its CPU uses only CPUs {} of node {name}, since home has no \
+                 higher numbers",
+                list(&low)
             ),
         })
-    }
-
-    /// Has the host keep the threads of `image` on CPUs whose numbers home has, if its running program may have sized
-    /// its tables by them. `reads_number`: whether that program asks on which CPU it runs.
-    pub(crate) fn pin_ahead(
-        &self,
-        deputy: &Deputy,
-        image: &Image,
-        reads_number: impl FnOnce() -> bool,
-    ) {
-        let may_exceed =
-            self.uses_all && image.departure != 0 && self.more_possible(deputy).is_some();
-        let Some(end) = self.possible.filter(|_| may_exceed && reads_number()) else {
-            return;
-        };
-        for thread in &image.threads {
-            let pin = CpuQuestion::Pin {
-                tid: thread.tid,
-                cpus: (0..end).collect(),
-                body: image.placement,
-            };
-            deputy.host.inspector.ask_about_cpus::<()>(&pin);
-        }
     }
 
     /// Returns the file behind descriptor `fd` of a guest, if the guest is shown another text of it.
@@ -116,7 +86,7 @@ impl Cpus {
 /// Returns the CPUs of `host`, unless it has reported nonsense.
 fn of(host: &Host) -> Option<&HostCpus> {
     let cpus = &host.abilities()?.cpus;
-    (end(&cpus.usable)?.max(end(&cpus.online)?) <= CPUS_MAX).then_some(cpus)
+    (end(&cpus.usable)? <= CPUS_MAX).then_some(cpus)
 }
 
 /// Returns the number above all these.

@@ -1,5 +1,5 @@
 //! Programs that can trace others, as debuggers and strace do, or that make a process which traces
-//! them: LeakSanitizer, which AddressSanitizer includes. Also programs that ask on which CPU they run, and those with libuv.
+//! them: LeakSanitizer, which AddressSanitizer includes. Also programs with libuv.
 
 use std::collections::HashMap;
 use std::fs::{File, Metadata};
@@ -29,8 +29,6 @@ pub(crate) struct Imports {
     pub(crate) ptrace: bool,
     /// LeakSanitizer.
     pub(crate) leak_check: bool,
-    /// getcpu(2), or restartable sequences.
-    cpu_number: bool,
     /// The event loop of libuv, directly or by Node's library. A static Node shows that only by its name.
     pub(crate) libuv: bool,
 }
@@ -60,11 +58,6 @@ impl Known {
     /// Returns whether that program has LeakSanitizer or AddressSanitizer.
     pub(crate) fn has_sanitizer(&self, pid: i32) -> bool {
         self.imports(pid).leak_check
-    }
-
-    /// Returns whether that program asks on which CPU it runs. Misses what only its libraries do.
-    pub(crate) fn reads_cpu_number(&self, pid: i32) -> bool {
-        self.imports(pid).cpu_number
     }
 
     /// Returns whether that program has libuv.
@@ -130,9 +123,6 @@ fn imports_of(file: File) -> Imports {
         leak_check: [&b"libasan.so"[..], b"liblsan.so", b"__lsan_do_leak_check\0"]
             .into_iter()
             .any(has),
-        cpu_number: has(b"getcpu\0")
-            || has(b"__rseq_")
-            || elf.section_by_name_bytes(b"__rseq_cs").is_some(),
         libuv: [&b"uv_loop_init\0"[..], b"libuv.so", b"libnode.so"]
             .into_iter()
             .any(has),

@@ -196,7 +196,7 @@ impl Job {
                 move || inbox.watch_calls()
             })),
             procfs: Procfs {
-                cpus: Arc::new(Cpus::new(&setup)),
+                cpus: Arc::new(Cpus::new()),
                 deputies: Arc::clone(&deputies),
                 signals: Arc::clone(&signal_watch),
                 accounts: Arc::clone(&accounts),

@@ -183,7 +183,8 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
         home_processor: crate::hosts::processor::of_home(setup),
         vdso: Vdso::own().map(|own| own.code).unwrap_or_default(),
         guard_pages: sys::guard_pages::are_supported(),
-        cpus_below: job.procfs.cpus.bound(),
+        home_cpus: job.procfs.cpus.possible,
+        uses_all_cpus: job.setup.best,
         stats: setup.stats.is_some(),
         times_waits: job.journal.times_waits_on(host.node),
         read_ahead: setup.read_ahead,
@@ -227,7 +228,7 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
         job.journal
             .record(setup.target, Fact::PatchesCpuid { node: host.node });
     }
-    if let Some(line) = job.procfs.cpus.remark_on(host) {
+    if let Some(line) = job.procfs.cpus.remark_on(host).filter(|_| !setup.best) {
         job.narrator.say(|| line);
     }
     Ok(())

@@ -16,6 +16,8 @@ pub(crate) struct Arrival {
     pub(crate) header: ImageHeader,
     /// The process has paged objects, or the program before it could map them.
     pub(crate) is_apart: bool,
+    /// It runs only on CPUs whose numbers home has.
+    pub(crate) needs_low_cpus: bool,
     /// Its view and its descriptors.
     pub(crate) granted: Granted,
     pub(crate) image: Image,

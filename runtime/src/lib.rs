@@ -164,8 +164,7 @@ fn run() -> anyhow::Result<()> {
     let changed = gives_up_root.then(|| nobody::change_user(&mut setup.storage));
     let _directories = changed.transpose().context("change from root to nobody")?;
     let init = start_init(inside, is_root)?;
-    let cpus =
-        cpus::GuestCpus::new(init.pid, setup.cpus_below).context("choose the CPUs for guests")?;
+    let cpus = cpus::GuestCpus::new(&setup);
     sys::files::reserve_descriptors(std::io::stdin().as_fd(), DESCRIPTORS);
     if gives_up_root {
         sys::privileges::drop_all().context("drop the capabilities of root")?;

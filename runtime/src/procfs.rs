@@ -14,6 +14,7 @@ use syscalls::row::Route;
 use syscalls::wire::CALL_BYTES_MAX;
 
 use crate::background::STACK_BYTES;
+use crate::cpus;
 use crate::guest::Thread;
 use crate::supervisor::Supervisor;
 
@@ -46,9 +47,7 @@ fn serve(supervisor: &Supervisor) -> Result<(), LaneError> {
                 whole(serde_json::to_vec(&recorder::recording()).unwrap_or_default())
             }
             Kind::AskCpus => {
-                let answer = supervisor
-                    .cpus
-                    .answer(&supervisor.threads, control::decode(frame.payload)?);
+                let answer = cpus::answer(&supervisor.threads, control::decode(frame.payload)?);
                 whole(answer.to_string().into_bytes())
             }
             _ => return Err(LaneError::Refused("not a question")),

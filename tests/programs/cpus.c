@@ -9,6 +9,12 @@
 #include <string.h>
 #include <unistd.h>
 
+#ifdef ASK
+int ASK(void);
+#else
+#define ASK sched_getcpu
+#endif
+
 static int allowed(void) {
     cpu_set_t set;
     assert(sched_getaffinity(0, sizeof set, &set) == 0);
@@ -36,7 +42,7 @@ static void count(void) {
 
 static void *spin(void *highest) {
     for (int round = 0; round < 20000000; round++) {
-        int cpu = sched_getcpu();
+        int cpu = ASK();
         if (cpu > *(int *)highest) *(int *)highest = cpu;
     }
     return NULL;

@@ -81,7 +81,7 @@ fn a_guest_stays_on_cpus_that_home_has_unless_it_is_shown_more() {
         &[
             (
                 "mosexec --on n2 --lock ./cpus highest possible",
-                "highest 0\npossible 1",
+                "highest 0\npossible 2",
             ),
             (
                 "mosexec -v --on n2 true 2>&1 | grep -c 'uses only CPUs 0 of node n2'",
@@ -107,9 +107,64 @@ fn a_host_that_has_only_other_cpus_shows_them_as_possible() {
                 "highest 1\npossible 2\n1 of 1 1 1 1",
             ),
             (
-                "mosexec -v --on n2 true 2>&1 | grep -c 'with --on n2 --lock'",
+                "mosexec -v --on n2 true 2>&1 | grep -c 'can start there, but not move there'",
                 "1",
+            ),
+            (
+                "mosexec --lock --report ./cpus possible go highest > out 2> report & awaits go
+                 ! migrate $! n2 2> said; : > go; wait $!; cat out; grep -l 'index a table' said report",
+                "possible 1\nawaits go\nhighest 0\nsaid\nreport",
             ),
         ],
     );
+}
+
+/// Defines `ask`, which returns the number of the caller's CPU in the way that `$1` says, and builds the program around it.
+const BUILD: &str = r#"
+build() {
+    printf '#define _GNU_SOURCE\n#include <dlfcn.h>\n#include <sched.h>\n#include <unistd.h>\n' > ask.c
+    echo "int ask(void) { unsigned cpu = 0; $1; return cpu; }" >> ask.c
+    gcc -O2 -s -shared -fPIC -o libask.so ask.c; rm -f go; shift
+    gcc -s -pthread -DASK=ask -o asks cpus.c "$@"
+}
+moved() { mosexec "$@" --lock ./asks possible go highest > out & awaits go; migrate $! n2; : > go; wait $!; tail -n 1 out; }
+"#;
+
+#[test]
+fn a_moved_program_stays_on_low_cpus_wherever_its_question_is_hidden() {
+    let raw = r#"long r; asm volatile(\"syscall\" : \"=a\"(r) : \"a\"(309L), \"D\"(&cpu), \"S\"(0L), \"d\"(0L) : \"rcx\", \"r11\", \"memory\")"#;
+    let scripts = [
+        ("cpu = sched_getcpu()", "./libask.so"),
+        ("cpu = sched_getcpu()", "ask.c -static"),
+        ("syscall(309, &cpu, 0, 0)", "./libask.so"),
+        ("syscall(309, &cpu, 0, 0)", "ask.c -fno-plt"),
+        (raw, "./libask.so"),
+        (
+            r#"static int (*f)(void); if (!f) f = dlsym(0, \"sched_getcpu\"); cpu = f()"#,
+            "./libask.so",
+        ),
+    ]
+    .map(|(way, link)| format!("{BUILD} build \"{way}\" {link}; moved -j"));
+    each_prints(&[0, 1], &scripts.each_ref().map(|it| (&**it, "highest 0")));
+}
+
+#[test]
+fn only_a_program_that_reads_its_number_leaves_the_higher_cpus_unused() {
+    // The test asks the host's kernel: the program would be told home's CPUs.
+    let allowed = r#"
+allowed() {
+    rm -f go; mosexec --on n2 --lock "$@" > out & awaits go
+    for body in $(grep -l '^NSpid:.*\s[0-9]*\s'$!'$' /proc/[0-9]*/status 2> /dev/null); do
+        sed -n 's/^Cpus_allowed_list:\s//p' $body
+    done; : > go; wait $!
+}
+python="import ctypes, os, sys, time
+[ctypes.CDLL(name) for name in sys.argv[1:]]; print('awaits go', flush=True)
+while not os.path.exists('go'): time.sleep(0.01)"
+"#;
+    let script = format!(
+        "{BUILD}{allowed} build 'cpu = sched_getcpu()' ./libask.so
+         allowed python3 -c \"$python\"; allowed python3 -c \"$python\" ./libask.so; allowed ./asks go"
+    );
+    each_prints(&[0, 1], &[(&script, "0-1\n0\n0")]);
 }

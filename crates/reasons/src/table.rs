@@ -219,4 +219,6 @@ reasons! {
     // Tasks.
     IsTask(node: String) => Lasting, "task", "it stands for its task on node {node}";
     NoTask(why: String) => Lasting, OTHER, "{why}";
+
+    ReadsCpuNumber => Lasting, OTHER, "it may index a table by the number of its CPU, and that node offers only numbers that home lacks";
 }

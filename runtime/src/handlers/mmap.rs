@@ -113,7 +113,10 @@ fn map_file(worker: &mut Worker, call: Syscall) -> Result<Verdict, Verdict> {
             identity,
             is_private,
         }) => copy(worker, thread, &identity, is_private)
-            .map(|file| executed_instead(worker, &identity, &file, wanted).unwrap_or(file))
+            .map(|file| match wanted.contains(MapFlags::EXECUTED) {
+                true => as_code(worker, thread, &identity, file),
+                false => file,
+            })
             .inspect(|_| thread.mapping.note_copy(&identity, flags as i32)),
         Ok(Mappable::Shared {
             object,
@@ -282,20 +285,18 @@ fn copy(
         })
 }
 
-/// Returns the file that takes the place of `file` in a mapping with these `flags`, if another one does.
-fn executed_instead(
+/// Prepares for the code in `file`. Returns the file that is mapped for it.
+fn as_code(
     worker: &Worker,
+    thread: &Thread,
     identity: &FileIdentity,
-    file: &File,
-    flags: MapFlags,
-) -> Option<Arc<File>> {
-    let (processor, contents) = (
-        &worker.supervisor.processor,
-        &worker.supervisor.files.contents,
-    );
-    flags
-        .contains(MapFlags::EXECUTED)
-        .then(|| processor.code_of(contents, identity, file))?
+    file: Arc<File>,
+) -> Arc<File> {
+    let (supervisor, pid) = (&worker.supervisor, thread.process.pid);
+    let (cpus, processor) = (&supervisor.cpus, &supervisor.processor);
+    cpus.before_code(&supervisor.threads, pid, identity, &file);
+    let patched = processor.code_of(&supervisor.files.contents, identity, &file);
+    patched.unwrap_or(file)
 }
 
 /// Returns the copy of a shared object.

@@ -20,9 +20,10 @@ pub(crate) fn receive(supervisor: &Supervisor, mut link: CallLane) -> Result<Arr
         return Err(LaneError::Refused("the header of another image"));
     }
     let copy = |(wanted, &is_private)| supervisor.files.copy_of(&mut link, wanted, is_private);
-    let mut files = (image.files.iter().zip(&header.are_files_private))
+    let mut files: Vec<_> = (image.files.iter().zip(&header.are_files_private))
         .map(copy)
         .collect::<Result<_, _>>()?;
+    let needs_low_cpus = supervisor.cpus.needs_low(&image, &files);
     supervisor
         .processor
         .replace_code(&supervisor.files.contents, &mut image, &mut files);
@@ -37,6 +38,7 @@ pub(crate) fn receive(supervisor: &Supervisor, mut link: CallLane) -> Result<Arr
     Ok(Arrival {
         header,
         is_apart,
+        needs_low_cpus,
         granted,
         image,
         pages,

@@ -230,6 +230,7 @@ impl Tracer {
         };
         let newborn = Arc::new(Thread::new(birth.pid, child, process, link));
         self.supervisor.threads.add(&newborn);
+        self.supervisor.cpus.inherit(parent, child);
         newborn.process.pool.join();
         self.deliver_waiting(&newborn.process);
         if self.births.add_newborn(child, birth) {

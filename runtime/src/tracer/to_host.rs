@@ -130,6 +130,11 @@ impl Tracer {
         if !capacity::suffices_for(self.supervisor.threads.count() + threads) {
             return self.cannot_make(&ids, &Reason::TooManyThreads);
         }
+        if all.iter().any(|arrival| arrival.needs_low_cpus)
+            && let Err(reason) = self.supervisor.cpus.check_low()
+        {
+            return self.cannot_make(&ids, &reason);
+        }
         let images = all.iter().map(|arrival| &arrival.image);
         let at_home = |number| self.supervisor.shared_memory.file(number);
         let objects = match shared_memory::make(images, at_home) {
@@ -266,7 +271,9 @@ impl Tracer {
         );
         let (id, image) = (process.body, arrival.image);
         for ((link, saved), outer) in arrival.links.into_iter().zip(&image.threads).zip(&threads) {
-            supervisor.cpus.arrive(image.placement, saved.tid, *outer);
+            if arrival.needs_low_cpus {
+                supervisor.cpus.confine(*outer);
+            }
             let mut thread = Thread::new(saved.tid, *outer, Arc::clone(&process), link);
             if ProcessCpuTime::needs_tracing(&image) {
                 thread.spent = saved.spent;

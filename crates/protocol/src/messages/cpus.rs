@@ -17,8 +17,6 @@ pub type CpuNumbers = BTreeSet<u16>;
 pub struct HostCpus {
     /// The CPUs on which they run.
     pub usable: CpuNumbers,
-    /// The online CPUs of the machine.
-    pub online: CpuNumbers,
 }
 
 /// The payload of [`Kind::AskCpus`](crate::Kind::AskCpus). Threads have their ids at home. The bytes of the answer are JSON.
@@ -26,13 +24,4 @@ pub struct HostCpus {
 pub enum CpuQuestion {
     /// The number of runnable threads of each of these processes: a list.
     Runnable(Vec<i32>),
-    /// Keeps a thread that is about to arrive on some of the usable CPUs. The answer is `null`.
-    Pin {
-        /// The thread.
-        tid: i32,
-        /// If none of them is usable, the thread runs on all that are.
-        cpus: CpuNumbers,
-        /// The number of its [body](super::control::BodyId).
-        body: u64,
-    },
 }

@@ -39,9 +39,12 @@ pub struct RuntimeSetup {
     /// Whether home's kernel has guard pages, madvise(2) MADV_GUARD_INSTALL.
     #[serde(default, skip_serializing_if = "is_default")]
     pub guard_pages: bool,
-    /// Guests run only on CPUs with lower numbers, if the node has any for them.
+    /// The number above home's possible CPUs, if home knows them.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub cpus_below: Option<u16>,
+    pub home_cpus: Option<u16>,
+    /// Whether the job has asked for all cores of its hosts.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub uses_all_cpus: bool,
     /// Whether statistics are kept and reported to home.
     pub stats: bool,
     /// Whether lanes report how long their threads have [waited](super::waited).
@@ -104,7 +107,8 @@ impl RuntimeSetup {
             home_processor: Default::default(),
             vdso: Vec::new(),
             guard_pages: false,
-            cpus_below: None,
+            home_cpus: None,
+            uses_all_cpus: false,
             stats: false,
             times_waits: false,
             read_ahead: false,

@@ -238,10 +238,6 @@ impl Server<'_> {
             return self.answer(frame, GONE, Some(thread));
         };
         let (job, deputy) = (self.job, &thread.deputy);
-        let reads_number = || job.debuggers.reads_cpu_number(deputy.pid);
-        job.procfs
-            .cpus
-            .pin_ahead(deputy, &captured.image, reads_number);
         if job.takes_snapshots_on(self.host) && captured.image.departure != 0 {
             crate::recovery::keep_snapshot(&job.narrator, deputy, Stored::of_departure(&captured));
         }
