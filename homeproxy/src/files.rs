@@ -5,5 +5,6 @@ pub(crate) mod distribution;
 pub(crate) mod lease_breaks;
 pub(crate) mod mapped_files;
 pub(crate) mod mapped_paths;
+mod overwrites;
 pub(crate) mod parts;
 pub(crate) mod transfer;

@@ -14,6 +14,7 @@ mod tasks;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
 
 use image::Image;
 use image::process_state::cpu_time::Spent;
@@ -133,6 +134,11 @@ impl Process {
     pub(crate) fn follow_answer(&self, last_signal: u64, flags: ResultFlags) {
         if flags.contains(ResultFlags::HIGH_DESCRIPTORS) {
             self.files.note_high_descriptors();
+        }
+        if flags.contains(ResultFlags::STALE_MAPPING) {
+            /// The recall never arrives for a process that cannot move.
+            const RECALL_TIMEOUT: Duration = Duration::from_secs(5);
+            (self.signals.wakeups).wait(RECALL_TIMEOUT, || self.is_leaving());
         }
         let has_more = flags.contains(ResultFlags::MORE_SIGNALS);
         self.signals

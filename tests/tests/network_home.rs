@@ -98,3 +98,22 @@ kill -CONT $(cat pid)"#;
     let program = "import glob, sys; print(sum(len(open(name).read()) for name in glob.glob(sys.argv[1] + '/sub/*')))";
     assert!(mounted("rw", script, program).is_none_or(|bytes| bytes == 80));
 }
+
+#[test]
+fn a_mapping_follows_a_file_that_is_overwritten_at_home_or_by_another_machine() {
+    let map = "
+import mmap
+mapped = mmap.mmap(os.open('mounted/sub/1', os.O_RDONLY), 0, prot=mmap.PROT_READ)
+assert mapped[:3] == b'old'
+";
+    let at_home = "os.pwrite(os.open('mounted/sub/1', os.O_WRONLY), b'new', 0)
+assert mapped[:3] == b'new'";
+    let elsewhere = "os.pwrite(os.open('server/sub/1', os.O_WRONLY), b'new', 0)
+for _ in range(3000):
+    if read(1) == 'new\\n' and mapped[:3] == b'new': break
+    time.sleep(0.01)
+else: assert False";
+    for change in [at_home, elsewhere] {
+        round_trips("rw", &format!("{map}{change}"));
+    }
+}

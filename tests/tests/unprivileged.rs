@@ -2,6 +2,7 @@
 //! they run as whoever runs them.
 
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 
 use homenode_tests::{Case, InSuite, Running, Way, check, in_both_suites, migrate};
@@ -164,4 +165,50 @@ fn programs_that_the_user_may_execute_and_not_read() {
 in_both_suites! {
     moved_to_and_fro
     processes_that_share_memory_run_apart
+}
+
+/// No lease can be had on root's file. The program learns of the write by a result, by a signal, or only by its mapping.
+#[test]
+fn a_mapping_follows_the_file_of_another_user_that_is_overwritten() {
+    if !nix::unistd::geteuid().is_root() {
+        return eprintln!("NOT RUN: files of another user need root");
+    }
+    for (sharing, wait) in [
+        ("MAP_SHARED", "os.read(fifo, 1)"),
+        ("MAP_PRIVATE", "os.read(fifo, 1)"),
+        ("MAP_SHARED", "signal.sigwait([signal.SIGUSR1])"),
+        ("MAP_SHARED", "while mapped[:3] != b'new': pass"),
+    ] {
+        let directory = tempfile::tempdir_in("/tmp").expect("a temporary directory");
+        let [data, fifo] = ["data", "fifo"].map(|name| directory.path().join(name));
+        fs::write(&data, "old").expect("a file");
+        nix::unistd::mkfifo(&fifo, nix::sys::stat::Mode::empty()).expect("a named pipe");
+        for (path, mode) in [(directory.path(), 0o777), (&data, 0o644), (&fifo, 0o666)] {
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("our own file");
+        }
+        let script = format!(
+            "import mmap, os, signal
+os.chdir({:?}); signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1]); fifo = os.open('fifo', os.O_RDWR)
+mapped = mmap.mmap(os.open('data', os.O_RDONLY), 0, mmap.{sharing}, mmap.PROT_READ)
+with open('pid', 'w') as file: file.write(str(os.getpid()))
+print(mapped[:].decode(), flush=True)
+{wait}
+print(mapped[:].decode())",
+            directory.path()
+        );
+        let case = Case::script("python3", &script).option("--verbose");
+        let running = Running::start(&of_user(case, "--clear-groups"), Way::Elsewhere);
+        running.await_output("old");
+        let pid = fs::read_to_string(directory.path().join("pid")).expect("the program's file");
+        fs::write(&data, "new").expect("our own file");
+        let pid = Pid::from_raw(pid.parse().expect("a pid"));
+        // Either fails if the program has ended.
+        let _ = kill(pid, Signal::SIGUSR1);
+        let mut pipe = fs::File::options();
+        let _ = (pipe.read(true).write(true).open(&fifo)).and_then(|mut it| it.write_all(b"x"));
+        let outcome = running.finish();
+        assert_eq!(outcome.stdout, b"old\nnew\n", "{wait}: {outcome:?}");
+        let said = String::from_utf8_lossy(&outcome.stderr);
+        assert!(said.contains("writes a file that it has mapped"), "{said}");
+    }
 }

@@ -7,7 +7,7 @@
 //! may have it mapped has migrated home, where it maps the file itself. A file that is open for
 //! writing is mapped at home from the start, unless its mapping is shared: then
 //! [`shared_files`](crate::shared_files) may let the guest map it. Where no lease can be had
-//! (files of other users, some file systems), a guest sees the file as it was when it was mapped.
+//! (files of other users, some file systems), the guests are recalled after the write: [`stale`].
 //!
 //! Home does not always know when a guest unmaps a file, and a host may describe files that no guest has
 //! mapped. So the guests' own limits (open files, vm.max_map_count) do not bound how many files are
@@ -17,17 +17,19 @@
 //! file is retained for processes of the job only, so the size of its entry is bounded by their
 //! number.
 
+mod stale;
+
 use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, Once, PoisonError};
 use std::time::{Duration, Instant};
 
 use image::Image;
-use image::process_state::mapped_files::{self, Digests, FileIdentity, Mappable};
+use image::process_state::mapped_files::{self, Digests, FILE_BYTES_MAX, FileIdentity, Mappable};
 use nix::fcntl::{FcntlArg, fcntl};
 use node::privacy::Privacy;
 use reasons::{HomeCall, Reason};
@@ -39,6 +41,7 @@ use sys::thread::lock;
 use crate::file_facts::file_systems::is_local;
 use crate::file_facts::memfds;
 use crate::file_facts::writers::{self, Identity};
+use crate::files::overwrites::{self, Watched, Watches};
 use crate::hosts::timeout;
 use crate::inbox::{Inbox, Order};
 use crate::shared_files::{Mapper, SharedFiles, Wanted};
@@ -69,11 +72,27 @@ struct Kept {
     leased: bool,
     /// Whether another process wants to write it.
     breaking: bool,
+    /// What stands in for a lease that cannot be had.
+    watched: Option<Watched>,
+    /// Whether it has been written since `identity` was computed.
+    is_overwritten: bool,
     /// Processes that may have it mapped.
     by: BTreeSet<i32>,
 }
 
 impl Kept {
+    fn new(file: Arc<File>, identity: &FileIdentity, leased: bool) -> Kept {
+        Kept {
+            file,
+            identity: identity.clone(),
+            leased,
+            breaking: false,
+            watched: None,
+            is_overwritten: false,
+            by: BTreeSet::new(),
+        }
+    }
+
     fn give_back(&self) {
         if self.leased
             && let Err(error) = lease::give_back(self.file.as_fd())
@@ -87,6 +106,11 @@ impl Kept {
 pub(crate) struct Mapped {
     kept: Mutex<HashMap<Inode, Kept>>,
     changed: Condvar,
+    /// Guests that have an old copy of an overwritten file. Locked before `kept`.
+    stale: Mutex<BTreeSet<i32>>,
+    watches: Arc<Watches>,
+    /// The starts of the threads that notice overwritten files.
+    threads: [Once; 2],
     /// Up to how many files guests may add.
     files_max: u64,
     /// Digests of files on this node.
@@ -131,6 +155,9 @@ impl Mapped {
         Mapped {
             kept: Mutex::default(),
             changed: Condvar::new(),
+            stale: Mutex::default(),
+            watches: Arc::default(),
+            threads: [Once::new(), Once::new()],
             files_max,
             digests: Arc::clone(digests),
             inbox: Arc::clone(inbox),
@@ -158,7 +185,7 @@ impl Mapped {
     /// # Errors
     /// The errno, as the kernel gives it.
     pub(crate) fn describe(
-        &self,
+        self: &Arc<Self>,
         by: &Mapper<'_>,
         file: &File,
         wish: Wish,
@@ -250,7 +277,7 @@ impl Mapped {
     /// # Errors
     /// Reason why the file cannot be mapped on a host, for the user.
     fn hold(
-        &self,
+        self: &Arc<Self>,
         pid: i32,
         file: Arc<File>,
         anyway: bool,
@@ -278,6 +305,12 @@ impl Mapped {
         let unchanged = leased.filter(|k| !k.breaking).map(|k| k.identity.clone());
         let file = leased.map_or(file, |known| Arc::clone(&known.file));
         drop(kept);
+        // Before the file is read. A large one has no copy.
+        let needs_watch = matches!(hold, Hold::Unknown) && meta.len() <= FILE_BYTES_MAX;
+        let watched = needs_watch.then(|| self.watches.add(&file)).flatten();
+        if needs_watch && watched.is_none() && !anyway {
+            return Err("it cannot be watched, since inotify's limits are reached");
+        }
         // Compute the digest without the lock: that reads the whole file.
         let identity = match unchanged {
             Some(identity) => identity.with_path_of(&file),
@@ -286,27 +319,35 @@ impl Mapped {
             }
         };
         let identity = identity.map_err(|_| "it changes, or cannot be read")?;
+        let mut stale = lock(&self.stale);
         kept = lock(&self.kept);
         if self.is_full(&kept, inode) {
             // Closing the descriptor ends the lease.
             return Err(FULL);
         }
         let leased = matches!(hold, Hold::Leased);
-        let entry = kept.entry(inode).or_insert_with(|| Kept {
-            file: Arc::clone(&file),
-            identity: identity.clone(),
-            leased,
-            breaking: false,
-            by: BTreeSet::new(),
-        });
+        let new = || Kept::new(Arc::clone(&file), &identity, leased);
+        let entry = kept.entry(inode).or_insert_with(new);
         if entry.breaking && !anyway {
             return Err("a process is opening it for writing");
         }
+        if entry.watched.is_some() && entry.identity.digest != identity.digest {
+            // An open has found what another machine has written.
+            self.mark(&mut stale, entry);
+        }
         if !entry.leased {
-            (entry.file, entry.leased) = (file, leased);
+            (entry.file, entry.leased) = (Arc::clone(&file), leased);
         }
         entry.identity.clone_from(&identity);
+        entry.is_overwritten = false;
         entry.by.insert(pid);
+        if watched.is_some() {
+            entry.watched = watched;
+            drop((kept, stale));
+            // The report of a write since the file was read has found no entry.
+            self.compare(inode, overwrites::stamp(&file));
+            self.keep_watching();
+        }
         Ok(identity)
     }
 
@@ -326,13 +367,7 @@ impl Mapped {
             let mut kept = lock(&self.kept);
             let entry = kept
                 .entry((meta.dev(), meta.ino()))
-                .or_insert_with(|| Kept {
-                    file: Arc::new(file),
-                    identity: identity.clone(),
-                    leased: false,
-                    breaking: false,
-                    by: BTreeSet::new(),
-                });
+                .or_insert_with(|| Kept::new(Arc::new(file), identity, false));
             entry.identity.clone_from(identity);
             entry.by.insert(pid);
         }
@@ -343,7 +378,12 @@ impl Mapped {
     ///
     /// # Errors
     /// In words, why the process has to stay.
-    pub(crate) fn hold_open(&self, pid: i32, file: File, watcher: Option<i32>) -> io::Result<()> {
+    pub(crate) fn hold_open(
+        self: &Arc<Self>,
+        pid: i32,
+        file: File,
+        watcher: Option<i32>,
+    ) -> io::Result<()> {
         self.hold(pid, Arc::new(file), false, watcher)
             .map(drop)
             .map_err(io::Error::other)
@@ -352,16 +392,15 @@ impl Mapped {
     /// Retains `file` for process `pid`, which has mapped it as content with `digest` without asking. `None`: it has changed,
     /// or may change at any time.
     pub(crate) fn hold_again(
-        &self,
+        self: &Arc<Self>,
         pid: i32,
         file: &File,
         digest: &[u8; 32],
         watcher: Option<i32>,
     ) -> Option<()> {
-        let (meta, user) = (file.metadata().ok()?, nix::unistd::geteuid());
-        let may_lease = user.is_root() || user.as_raw() == meta.uid();
+        let meta = file.metadata().ok()?;
         if let Some(kept) = lock(&self.kept).get_mut(&(meta.dev(), meta.ino()))
-            && (kept.leased || !may_lease)
+            && (kept.leased || kept.watched.is_some() && !kept.is_overwritten)
             && !kept.breaking
             && kept.identity.digest == *digest
         {
@@ -376,6 +415,10 @@ impl Mapped {
     /// Retains the files of process `parent` for its child, which has the same mappings.
     pub(crate) fn inherit(&self, parent: i32, child: i32) {
         self.shared.inherit(parent, child);
+        let mut stale = lock(&self.stale);
+        if stale.contains(&parent) {
+            stale.insert(child);
+        }
         for kept in lock(&self.kept).values_mut() {
             if kept.by.contains(&parent) {
                 kept.by.insert(child);
@@ -387,6 +430,7 @@ impl Mapped {
     pub(crate) fn release_of(&self, pid: i32) {
         self.shared.release_of(pid);
         self.release(pid, |_| true);
+        self.forget_stale(pid);
     }
 
     /// Releases a file that process `pid` has unmapped.
@@ -481,7 +525,8 @@ impl Mapped {
         Some(Arc::clone(&found.file))
     }
 
-    /// Returns the file that was mapped; one that was copied only if it has not changed.
+    /// Returns the file that was mapped; one that was copied only if it has not changed, or no lease could
+    /// prevent that.
     pub(crate) fn find(&self, wanted: &FileIdentity) -> Option<Arc<File>> {
         let kept = lock(&self.kept);
         if wanted.is_large() {
@@ -489,9 +534,14 @@ impl Mapped {
             return Some(Arc::clone(&found.file));
         }
         let is_meant = |kept: &&Kept| {
-            kept.identity.digest == wanted.digest && kept.identity.mapped() == wanted.mapped()
+            (kept.identity.digest == wanted.digest || kept.watched.is_some())
+                && kept.identity.mapped() == wanted.mapped()
         };
-        let file = Arc::clone(&kept.values().find(is_meant)?.file);
+        let found = kept.values().find(is_meant)?;
+        let file = Arc::clone(&found.file);
+        if found.watched.is_some() {
+            return Some(file);
+        }
         drop(kept);
         let found = self.digests.of(&file);
         let same = found.is_ok_and(|(digest, _)| digest == wanted.digest);
@@ -517,9 +567,7 @@ fn take(file: &File, watcher: i32) -> Hold {
 /// Whether a writer is the reason why a lease on `file` was refused. NFS and SMB also refuse it for
 /// every file that their server has not delegated to this machine.
 fn is_written(file: &File) -> bool {
-    let mut magic = [0; 4];
     // A program maps hundreds of libraries, and the search for a writer reads all of /proc.
-    let mut is_library = || file.read_exact_at(&mut magic, 0).is_ok() && magic == *b"\x7fELF";
     let has_writer = || Identity::of(file).map_or(true, |file| file.writer(|_| false).is_some());
-    is_local(file) || !is_library() && has_writer()
+    is_local(file) || !overwrites::is_library(file) && has_writer()
 }

@@ -269,6 +269,9 @@ impl Server<'_> {
         let is_below_low_water = thread.is_below_low_water.swap(false, Ordering::SeqCst);
         let has_high = high_descriptors::has_high(&thread.deputy);
         let flags = &mut header.flags;
+        // After an execve it has other files.
+        let is_stale = result != EXECUTED && self.job.mapped.recall_if_stale(thread.deputy.pid);
+        flags.set(ResultFlags::STALE_MAPPING, is_stale);
         flags.set(ResultFlags::HIGH_DESCRIPTORS, has_high);
         flags.set(ResultFlags::BELOW_LOW_WATER, is_below_low_water);
         let out = self.sender.begin();

@@ -8,6 +8,7 @@ use image::interrupted_calls::{self, resume};
 use image::process_state::{fatal_signals, processor_faults, vdso};
 use image::schema::PendingSignal;
 use protocol::messages::control::ToHost;
+use reasons::Reason;
 use sys::errno::{ERESTARTNOINTR, ERESTARTSYS};
 use sys::ptrace::SignalFields;
 use sys::ptrace::{self, Stop};
@@ -193,6 +194,11 @@ impl Tracer {
         }
         if signal == libc::SIGCONT || STOPPING.contains(&signal) {
             (thread.deputy.is_stop_over).store(signal == libc::SIGCONT, SeqCst);
+        } else if tracee.own_mask.is_none() && self.job.mapped.is_stale(pid) {
+            // The signal may tell of the write. Blocked by the recall, it becomes pending again.
+            self.recall_home(pid, Reason::MappedFileWritten, true);
+            self.change_mask(tid)?;
+            return self.resume(tid, Resume::Signal(signal));
         }
         // A process-directed signal goes to the leader if that is alive.
         let target = if info.code() == libc::SI_TKILL || tid != tracee.pid {

@@ -63,6 +63,8 @@ bitflags! {
         const HIGH_DESCRIPTORS = 1 << 1;
         /// A stop of the deputy has ended a read below the low-water mark of its descriptor.
         const BELOW_LOW_WATER = 1 << 2;
+        /// The process has a stale copy of a mapped file, and is being recalled. It must not act on the result before.
+        const STALE_MAPPING = 1 << 3;
     }
 }
 

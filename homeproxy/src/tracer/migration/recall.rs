@@ -198,6 +198,7 @@ impl Tracer {
         tracing::info!("process {pid} stays where it is: {reason}");
         if let Some(deputy) = self.deputy(pid).filter(|_| reason.is_lasting()) {
             *lock(&deputy.refusal) = Some((Instant::now(), reason.clone()));
+            self.job.mapped.forget_stale(pid);
         }
         self.job.mapped.give_up(pid);
         let stops = self.cancel_recall(pid, recall, reason);
