@@ -49,7 +49,7 @@ use sys::thread::{Ranked, SMALL_STACK_BYTES, lock};
 
 use crate::coherence::Coherence;
 use crate::hosts::host::Host;
-use crate::inbox::Inbox;
+use crate::inbox::{Inbox, Order};
 use crate::lock_order::{ADDING, TELLING};
 use crate::process::deputies::Deputies;
 use crate::user_message;
@@ -230,7 +230,7 @@ impl SharedFiles {
         let may_close = matches!(news, FromHost::Unused { .. }) && self.may_close(host, number);
         let mut state = lock(&self.state);
         let object = state.objects.get_mut(&number);
-        let mut report = None;
+        let (mut report, mut doomed) = (None, Vec::new());
         match (news, object.filter(|object| object.is_at(host))) {
             (FromHost::Written(changes), Some(object)) if !object.rollback.is_applied => {
                 let noted = match self.survives && object.is_written && !object.by.is_empty() {
@@ -241,11 +241,15 @@ impl SharedFiles {
                     }
                     false => Ok(()),
                 };
-                if let Err(error) = noted.and_then(|()| object.copy.take_over(changes, |_| false))
-                    && !std::mem::replace(&mut object.is_reported, true)
-                {
-                    let user = object.by.first().copied();
-                    report = Some((user, object.origin.path.clone(), error));
+                if let Err(error) = noted.and_then(|()| object.copy.take_over(changes, |_| false)) {
+                    if matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT)) {
+                        // Before the message is counted: a call that follows it must not be executed.
+                        doomed.extend(object.by.iter().copied().filter(|pid| self.doom(*pid)));
+                    }
+                    if !std::mem::replace(&mut object.is_reported, true) {
+                        let user = object.by.first().copied();
+                        report = Some((user, object.origin.path.clone(), error));
+                    }
                 }
             }
             (FromHost::Touched, Some(object)) => {
@@ -281,6 +285,16 @@ impl SharedFiles {
                 None => tracing::error!("{text}"),
             }
         }
+        for pid in doomed {
+            let wait_status = libc::SIGBUS;
+            self.inbox.order(Order::End { pid, wait_status });
+        }
+    }
+
+    /// Lets no more calls of guest `pid` be executed, whose store has found no room. Returns whether that is new.
+    fn doom(&self, pid: i32) -> bool {
+        let deputy = self.deputies.deputy(pid);
+        deputy.is_some_and(|deputy| !deputy.has_lost_store.swap(true, Ordering::SeqCst))
     }
 
     /// Whether no snapshot needs an object that guests have unmapped. Otherwise it is closed with their next one.

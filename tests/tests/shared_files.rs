@@ -82,27 +82,56 @@ fn stderr(outcome: &Outcome) -> String {
     String::from_utf8_lossy(&outcome.stderr).into_owned()
 }
 
+/// Runs Python beside a disk of 1 MiB, with a shared mapping `memory` of a new file of so many `bytes` there.
+fn on_small_disk(bytes: u32, then: &str) -> Option<Outcome> {
+    if !geteuid().is_root() {
+        eprintln!("NOT RUN: mounts need root");
+        return None;
+    }
+    let script = format!(
+        "import ctypes, faulthandler, mmap, os\n\
+         file = open('/tmp/mnt/file', 'w+b'); file.truncate({bytes})\n\
+         memory = mmap.mmap(file.fileno(), {bytes})\n\
+         {then}"
+    );
+    let around = "exec unshare --mount bash -c '
+                      mount -t tmpfs -o size=1m --mkdir none /tmp/mnt || exit 99
+                      ulimit -c 0; \"$@\"; echo $?; ls /tmp/mnt' bash \"$@\"";
+    Some(told(Case::script("python3", &script).around(around)))
+}
+
+const STORES: &str = "for at in range(0, len(memory), 4096): memory[at] = 1";
+
+#[test]
+fn a_store_into_a_file_that_outgrows_its_disk_gets_sigbus() {
+    let then = format!("faulthandler.enable()\n{STORES}");
+    if let Some(outcome) = on_small_disk(2 << 20, &then) {
+        assert_eq!(outcome.stdout, b"135\nfile\n", "{outcome:?}");
+        // The program's own handler has run.
+        for expected in ["Fatal Python error: Bus error", "its disk has no room"] {
+            assert!(stderr(&outcome).contains(expected), "{outcome:?}");
+        }
+    }
+}
+
 /// Natively the file has no room either, and the program ends at its first such write.
 #[test]
 fn the_disk_is_full_when_changes_come_home() {
-    if !geteuid().is_root() {
-        eprintln!("NOT RUN: mounts need root");
-        return;
+    for next in [
+        "os.rename('/tmp/mnt/file', '/tmp/mnt/complete')",
+        "memory.close(); os._exit(0)",
+        "os._exit(0)",
+        "if os.fork() == 0: os.rename('/tmp/mnt/file', '/tmp/mnt/complete')",
+        "ctypes.CDLL(None).iopl(0); os.rename('/tmp/mnt/file', '/tmp/mnt/complete')",
+    ] {
+        let fill = "with open('/tmp/mnt/other', 'wb') as other: other.write(bytes(900 << 10))";
+        let Some(outcome) = on_small_disk(1 << 19, &format!("{fill}\n{STORES}\n{next}")) else {
+            return;
+        };
+        assert_eq!(outcome.stdout, b"135\nfile\nother\n", "{next}: {outcome:?}");
+        let expected = "cannot write /tmp/mnt/file: No space left on device";
+        assert_eq!(stderr(&outcome).matches(expected).count(), 1, "{outcome:?}");
     }
-    let script = "import mmap, os\n\
-                  file = open('/tmp/mnt/file', 'w+b'); file.truncate(1 << 19)\n\
-                  memory = mmap.mmap(file.fileno(), 1 << 19)\n\
-                  for at in range(0, 1 << 19, 4096): memory[at] = 1\n\
-                  os.stat('/')\n\
-                  print(sum(memory[at] for at in range(0, 1 << 19, 4096)))";
-    let around = "exec unshare --mount bash -c '
-                      mount -t tmpfs -o size=64k --mkdir none /tmp/mnt || exit 99
-                      exec \"$@\"' bash \"$@\"";
-    let outcome = told(Case::script("python3", script).around(around));
-    // Its memory keeps what it has written.
-    assert_eq!(String::from_utf8_lossy(&outcome.stdout), "128\n");
-    let expected = "cannot write /tmp/mnt/file: No space left on device";
-    assert_eq!(stderr(&outcome).matches(expected).count(), 1, "{outcome:?}");
 }
 
 #[test]

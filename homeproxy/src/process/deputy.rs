@@ -103,6 +103,8 @@ pub(crate) struct Deputy {
     pub(crate) clock: GuestClock,
     /// Its host has nothing more to report of its body.
     pub(crate) is_body_over: AtomicBool,
+    /// Whether a store into a file that it has mapped has found no room on the disk. It ends by SIGBUS.
+    pub(crate) has_lost_store: AtomicBool,
 }
 
 /// One thread of a deputy.
@@ -177,6 +179,7 @@ impl Deputy {
             parts: Parts::default(),
             clock: GuestClock::new(),
             is_body_over: false.into(),
+            has_lost_store: false.into(),
         }
     }
 

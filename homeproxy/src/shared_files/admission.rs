@@ -13,7 +13,7 @@ use sys::thread::lock;
 
 use super::object::{Keeper, Object, Origin, State};
 use super::{BYTES_MAX, FILES_MAX, Mapper, SharedFiles, Wanted, link_to, open_again, unshareable};
-use crate::file_facts::file_systems::is_local;
+use crate::file_facts::file_systems::{has_room_for_holes, is_local};
 use crate::file_facts::memfds;
 use crate::file_facts::watchers;
 use crate::file_facts::writers::Identity;
@@ -35,6 +35,10 @@ impl SharedFiles {
         let _adding = lock(&self.adding);
         if let Wanted::File(file) = wanted {
             memfds::check_sharing(file, is_written).map_err(Reason::Unshareable)?;
+            // Only at home does the very store get SIGBUS that finds no room.
+            if is_written && !has_room_for_holes(file, &file.metadata().map_err(Reason::failed)?) {
+                return unshareable("its disk has no room for all of it");
+            }
         }
         let mut state = lock(&self.state);
         let known = state.number_of(wanted);

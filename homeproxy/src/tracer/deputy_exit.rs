@@ -1,5 +1,7 @@
 //! The end of a body: its deputy ends in the same way.
 
+use std::sync::atomic::Ordering::SeqCst;
+
 use protocol::messages::calls::GONE;
 use reasons::Reason;
 use sys::ptrace;
@@ -35,7 +37,9 @@ impl Tracer {
         let Some(thread) = tracee.thread.clone() else {
             return Ok(());
         };
-        let ending = if libc::WIFSIGNALED(wait_status) {
+        let ending = if thread.deputy.has_lost_store.load(SeqCst) {
+            Ending::Signal(libc::SIGBUS)
+        } else if libc::WIFSIGNALED(wait_status) {
             Ending::Signal(libc::WTERMSIG(wait_status))
         } else if wait_status == 0 && self.job.write_errors.is_untold(pid) {
             Ending::Code(write_errors::STATUS)

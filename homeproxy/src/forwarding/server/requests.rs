@@ -73,7 +73,9 @@ impl Server<'_> {
         }
         self.thread
             .take_if(|thread| thread.is_over.load(Ordering::SeqCst));
-        let Some(thread) = self.thread.clone() else {
+        let may_act =
+            |thread: &Arc<DeputyThread>| !thread.deputy.has_lost_store.load(Ordering::SeqCst);
+        let Some(thread) = self.thread.clone().filter(may_act) else {
             self.parts = Vec::new();
             // The thread has ended while this frame was in transit.
             return self.answer(frame, GONE, None);
