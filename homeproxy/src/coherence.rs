@@ -13,15 +13,17 @@ mod outbox;
 mod staging;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use image::process_state::robust_futexes::{self, SharedFutex};
 use image::schema::PAGE_BYTES;
 use paging::coherence::ALL_PAGES;
 use paging::coherence::directory::{Claimant, Directory, Step};
 use paging::coherence::futex_queues::FutexQueues;
 use paging::shared_objects::Contents;
-use protocol::messages::coherence::{Access, Description, FromHome};
+use protocol::messages::coherence::{Access, Description, FromHome, Spot};
 use sys::thread::lock;
 
 use original::Original;
@@ -286,6 +288,24 @@ impl Coherence {
             number,
             ticket,
         }
+    }
+
+    /// Marks a `futex` of an object with these `contents`, if its thread has ended with it, and wakes its waiters.
+    pub(crate) fn release_futex(&self, futex: SharedFutex, contents: &Contents) -> io::Result<()> {
+        let SharedFutex {
+            tid,
+            object,
+            offset,
+        } = futex;
+        let (_pinned, mut value) = (self.pin(object, Access::Write), [0; 4]);
+        contents.read_block(&mut value, offset)?;
+        if robust_futexes::is_held(u32::from_ne_bytes(value), tid) {
+            contents.write_all_at(&robust_futexes::RELEASED.to_ne_bytes(), offset)?;
+            lock(&self.state).wake_guests(Spot { object, offset }, u32::MAX, u32::MAX);
+            // Its users may have come home meanwhile.
+            Original::new(contents.clone()).wake(offset)?;
+        }
+        Ok(())
     }
 
     /// Whether the length of an object has changed since hosts were told, or it has lost its name.

@@ -31,6 +31,7 @@ mod phases;
 mod program_files;
 mod restart;
 mod resume;
+mod robust_futexes;
 mod sampling;
 mod shared_tables;
 mod signals;
@@ -238,6 +239,9 @@ impl Tracer {
         };
         self.leaves_children(tid, tracee.thread.as_deref(), status);
         if tracee.pid == tid {
+            if status == libc::SIGKILL {
+                self.release_paged_futexes(tid);
+            }
             self.job.mapped.release_of(tid);
             self.job.delegations.end_credit(tid);
             self.job.write_errors.forget(tid);

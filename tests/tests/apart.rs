@@ -75,6 +75,63 @@ fn a_robust_lock_waits_for_the_body_of_its_killed_owner() {
     ends_with(running, "OK apart_killed_owner\n");
 }
 
+/// Moves the owner of a lock by these `steps` of `migrate`, and kills it while the last one is held at an `event`.
+fn is_killed_with_its_lock(steps: &[&[&str]], event: &[&str]) {
+    for arguments in [["memory", "main"], ["memory", "other"], ["file", "main"]] {
+        let (case, holds) = Holds::of(
+            arguments
+                .into_iter()
+                .fold(guest("apart_killed_moving"), Case::argument),
+        );
+        let running = Running::start(&case, Way::AmongThree);
+        running.await_output("ready");
+        let owner = fs::read_to_string(running.work().join("owner")).expect("the program's file");
+        let step = |words: &[&str]| {
+            let (node, options) = words.split_last().expect("a node");
+            migrate(&[options, &[&owner, node]].concat())
+        };
+        let (last, earlier) = steps.split_last().expect("a step");
+        for words in earlier {
+            assert_eq!(step(words), (Some(0), String::new()), "{words:?}");
+        }
+        std::thread::scope(|scope| {
+            let held = holds.at(event, || drop(scope.spawn(|| step(last))));
+            let pid = owner.parse().expect("a pid");
+            kill(Pid::from_raw(pid), Signal::SIGKILL).expect("a process of the job");
+            let has_ended = || homenode_tests::Process::read(pid).is_none_or(|it| it.state == 'Z');
+            wait_for(has_ended, || "the owner does not end".to_owned());
+            drop(held);
+        });
+        let outcome = running.finish();
+        assert_eq!(outcome.problems, Vec::<String>::new(), "{arguments:?}");
+        assert_eq!(outcome.status, Status::Exited(0), "{outcome:?}");
+    }
+}
+
+const ARRIVES: &[&str] = &["node3:", "order", "Arrive"];
+
+#[test]
+fn a_robust_lock_passes_on_when_its_owner_is_killed_while_its_group_leaves_home() {
+    is_killed_with_its_lock(&[&["home"], &["3"]], ARRIVES);
+}
+
+#[test]
+fn a_robust_lock_passes_on_when_its_owner_is_killed_while_it_leaves_alone() {
+    is_killed_with_its_lock(&[&["home"], &["--alone", "3"]], ARRIVES);
+}
+
+#[test]
+fn a_robust_lock_passes_on_when_its_owner_is_killed_between_two_hosts() {
+    let steps: [&[&str]; 3] = [&["home"], &["--alone", "2"], &["--alone", "3"]];
+    is_killed_with_its_lock(&steps, ARRIVES);
+    is_killed_with_its_lock(&steps, &["node2:", "send the pages"]);
+}
+
+#[test]
+fn a_robust_lock_passes_on_when_its_owner_is_killed_on_its_way_home() {
+    is_killed_with_its_lock(&[&["home"]], &["node2:", "send the pages"]);
+}
+
 #[test]
 fn waits_keep_their_end_and_no_call_or_pin_ends_a_process() {
     let migrate = mosexec().with_file_name("migrate");

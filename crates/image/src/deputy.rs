@@ -23,10 +23,13 @@ use crate::inject::answers::Answers;
 use crate::inject::batches::Maker;
 use crate::inject::{Injector, Loan, is_sent};
 use crate::process_state::pending_signals::{forgotten, queue_own, take_all};
-use crate::process_state::{cpu_time, cpu_timers, landlock, memory_locks, memory_policy};
+use crate::process_state::robust_futexes::SharedFutex;
+use crate::process_state::{
+    cpu_time, cpu_timers, landlock, memory_locks, memory_policy, robust_futexes,
+};
 use crate::schema::{
     CpuTimers, Image, Keys, LOWEST_ADDRESS, MemorySettings, PAGE_BYTES, PendingSignal, Policy,
-    SignalAction, Spent, TASK_END, ThreadSettings,
+    SignalAction, Spent, TASK_END, ThreadSettings, is_paged,
 };
 
 /// Mailboxes and buffers of a deputy: room for 16 threads or children before
@@ -291,15 +294,20 @@ fn forget_process(
         })
         .collect();
     let (mut pending, mut waiting) = (Vec::new(), Vec::new());
+    let futexes = robust_futexes::shared(image);
     for (thread, (window, mailbox)) in image.threads.iter().zip(&mut *mailboxes) {
         let mut maker = Maker::new(thread.tid, windows[*window].address, mailbox);
         maker.unregister_sequences(thread);
-        let nothing = [0, ROBUST_LIST_BYTES];
-        maker.add(
-            libc::SYS_set_robust_list,
-            &nothing,
-            "forget the robust list",
-        );
+        // If the process is killed before it has a body, this kernel releases the futexes in the memory that it has kept.
+        let is_own = |futex: &SharedFutex| futex.tid == thread.tid && !is_paged(futex.object);
+        if !futexes.iter().any(is_own) {
+            let nothing = [0, ROBUST_LIST_BYTES];
+            maker.add(
+                libc::SYS_set_robust_list,
+                &nothing,
+                "forget the robust list",
+            );
+        }
         maker.add(libc::SYS_set_tid_address, &[0], "forget the tid's address");
         maker.run()?;
         take_all(&mut maker, !image.held, &mut pending)?;

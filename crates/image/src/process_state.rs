@@ -21,6 +21,7 @@ pub mod register_room;
 pub(crate) mod registers;
 pub mod resend_signals;
 pub mod rlimits;
+pub mod robust_futexes;
 pub mod shared_memory;
 pub mod signal_frames;
 mod step_out;

@@ -182,9 +182,13 @@ impl State {
         if object.description.is_closed {
             object.original.wake(word.offset)?;
         }
+        Ok(self.wake_guests(word, bits, count))
+    }
+
+    pub(super) fn wake_guests(&mut self, word: Spot, bits: u32, count: u32) -> i64 {
         let woken = self.futexes.take(word, bits, count);
         woken.iter().for_each(|(waiter, _)| self.answer(*waiter, 0));
-        Ok(woken.len() as i64)
+        woken.len() as i64
     }
 
     fn lose(&mut self, host: &Host) {

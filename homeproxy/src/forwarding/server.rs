@@ -330,6 +330,9 @@ impl Server<'_> {
             0 => thread.deputy.waiting().forget_by(call),
             set => self.job.signal_watch.hold(thread, mailbox, set),
         }
+        if matches!(i64::from(call.nr), libc::SYS_execve | libc::SYS_execveat) {
+            thread.disown_futexes();
+        }
         if lease_breaks::minds_open_files(call) {
             self.job.delegations.close_all();
         }

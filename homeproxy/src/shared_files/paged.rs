@@ -8,13 +8,14 @@ use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
 use image::Image;
+use image::process_state::robust_futexes::SharedFutex;
 use image::schema::{PAGED, is_paged};
 use nix::sys::inotify::{InitFlags, Inotify};
 use paging::shared_objects::Contents;
 use protocol::messages::coherence::Description;
 use reasons::Reason;
 use sys::maps::MappedInode;
-use sys::thread::lock;
+use sys::thread::{SMALL_STACK_BYTES, lock};
 
 use super::object::{Keeper, Object, Origin, Reach, State};
 use super::other_users::{Watch, unwatchable};
@@ -210,6 +211,35 @@ impl SharedFiles {
             }
         }
         self.release(pid, |number| is_paged(number) && !objects.contains(&number));
+    }
+
+    /// Releases those of the `futexes` that their threads, which have ended, still hold. A thread of its own waits for their pages.
+    pub(crate) fn release_futexes(&self, futexes: Vec<SharedFutex>) {
+        let state = lock(&self.state);
+        let with_contents = |futex: SharedFutex| {
+            let object = state
+                .objects
+                .get(&futex.object)
+                .filter(|_| is_paged(futex.object))?;
+            Some((futex, object.copy.contents().clone()))
+        };
+        let all = Vec::from_iter(futexes.into_iter().filter_map(with_contents));
+        drop(state);
+        if all.is_empty() {
+            return;
+        }
+        let coherence = Arc::clone(&self.coherence);
+        let tell = |error| tracing::warn!("release a robust futex: {error}");
+        let release = move || {
+            for (futex, contents) in all {
+                coherence
+                    .release_futex(futex, &contents)
+                    .unwrap_or_else(tell);
+            }
+        };
+        if let Err(error) = sys::thread::spawn("futexes", SMALL_STACK_BYTES, release) {
+            tell(error);
+        }
     }
 
     /// Whether guest `pid` has a paged object mapped.

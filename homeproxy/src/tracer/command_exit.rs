@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
+use std::time::Instant;
 
 use sys::proc_text::{set_field, status_field};
 use sys::ptrace;
@@ -51,12 +52,16 @@ impl Tracer {
         {
             return self.await_flush(&leader);
         }
-        self.let_exit(tid);
+        match status == libc::SIGKILL && self.process_of(tid) != tid {
+            true => self.let_exit_when_settled(tid, Instant::now()),
+            false => self.let_exit(tid),
+        }
         Ok(())
     }
 
     /// Resumes a thread at its end, unless the command would end with it.
     pub(super) fn let_exit(&mut self, tid: i32) {
+        self.disown_futexes(tid);
         let resumed = match (self.final_status(tid), &mut self.held) {
             // The leader is best: once it has ended, only its tracer could pass its end on.
             (_, Some(held)) if tid == self.command => std::mem::replace(&mut held.tid, tid),

@@ -200,6 +200,9 @@ impl Tracer {
     pub(super) fn cannot(&mut self, pid: i32, reason: &Reason) -> Result<()> {
         self.body_is_over(pid);
         self.job.precopies.end(pid);
+        if self.killed.contains_key(&pid) {
+            return Ok(());
+        }
         if self.has_image(pid) {
             return self.bring_back(pid, reason);
         }

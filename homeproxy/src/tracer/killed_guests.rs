@@ -17,7 +17,7 @@ use crate::user_message;
 
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// Longest time in which a host that is not silent neither answers nor adds to its log.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait in all. Otherwise a hostile host could keep a process from ending, by adding to its log for ever.
 const FLUSH_MAX: Duration = Duration::from_secs(15 * 60);
 
@@ -46,6 +46,7 @@ impl Tracer {
         } else {
             0
         };
+        self.end_transit(&deputy);
         deputy.host.tell(&ToHost::KillAndFlush { pid });
         leader.abandon();
         self.killed.insert(

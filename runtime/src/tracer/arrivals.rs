@@ -150,11 +150,11 @@ impl Arrivals {
             self.enter(pid, Phase::AwaitingSignals(Box::new(arrival)));
             return None;
         }
+        if departure != 0 && self.withdrawn.contains(&departure) {
+            return Some(Admission::Withdrawn(vec![arrival]));
+        }
         if count == 0 {
             return Some(Admission::Complete(vec![arrival]));
-        }
-        if self.withdrawn.contains(&departure) {
-            return Some(Admission::Withdrawn(vec![arrival]));
         }
         self.enter(pid, Phase::Gathering(Box::new(arrival)));
         let here = self.waiting.iter().filter(|(_, of)| of.gathers(departure));

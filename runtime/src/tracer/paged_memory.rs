@@ -54,13 +54,15 @@ impl Tracer {
         let Some(thread) = self.thread(outer) else {
             return self.resume(outer, Resume::Run);
         };
+        // Home has killed its process, so no image of it will run.
+        let is_killed = (self.bodies.get(&thread.process.pid)).is_some_and(|body| body.owes_flush);
         let supervisor = Arc::clone(&self.supervisor);
         self.supervisor.helpers.run(Box::new(move || {
             if let Some(apart) = thread.process.memory.apart() {
                 let waits = thread.call.last_futex_wait();
                 waits.inspect(|id| apart.coherence.cancel(*id));
-                match thread.process.migration.is_captured() {
-                    true => robust_futexes::keep(&thread),
+                match thread.process.migration.is_captured() && !is_killed {
+                    true => image::process_state::robust_futexes::empty(outer.raw()),
                     false => robust_futexes::release(&thread, apart),
                 }
                 apart.coherence.write_back();

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use image::Image;
 use image::deputy::to_drop;
+use image::process_state::robust_futexes;
 use image::schema::PageRun;
 use sys::thread::lock;
 
 use crate::migration::to_home::postcopy::Offer;
-use crate::process::deputy::Deputy;
+use crate::process::deputy::{Deputy, DeputyThread};
 use crate::process::parts::{AtHome, Fate, Part};
 
 /// Memory that a deputy retains.
@@ -179,5 +180,15 @@ mod tests {
         kept.end_drop();
         kept.make_due();
         assert_eq!(kept.begin_drop(), None);
+    }
+}
+
+impl DeputyThread {
+    /// Empties the list of robust futexes in the retained memory: the body holds or has released them. Call this before the
+    /// thread ends or executes a program, when home's kernel follows that list.
+    pub(crate) fn disown_futexes(&self) {
+        if self.deputy.kept().is_here() {
+            robust_futexes::empty(self.tid);
+        }
     }
 }

@@ -8,6 +8,7 @@ use std::fs::File;
 use std::sync::Arc;
 use std::time::Instant;
 
+use image::process_state::robust_futexes::{self, SharedFutex};
 use image::process_state::shared_memory;
 use image::{Image, ImageError};
 use node::api::job::Sharers;
@@ -30,6 +31,8 @@ pub(in crate::tracer) struct Split {
     pub(in crate::tracer) is_forced: bool,
     /// Until when no trial is made.
     pub(in crate::tracer) tied_until: Option<Instant>,
+    /// The robust futexes in paged objects that it held when it last left home.
+    pub(in crate::tracer) futexes: Vec<SharedFutex>,
     /// Whether it could not split because its shared memory is locked.
     has_locks: bool,
 }
@@ -176,6 +179,11 @@ impl Tracer {
             Ok(images) => images,
             Err(failed) => return self.keep_group(&departing, failed),
         };
+        for image in &images {
+            if let Some(process) = self.processes.get_mut(image.pid) {
+                process.split.futexes = robust_futexes::shared(image);
+            }
+        }
         for (index, (mut image, to)) in images.into_iter().zip(&hosts).enumerate() {
             let (pid, stopping) = &departing[index];
             let before_bytes = self.number_departure(&mut image, stopping);
