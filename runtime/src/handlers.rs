@@ -27,6 +27,7 @@ mod mmsg;
 mod move_pages;
 pub(crate) mod paged_memory;
 mod personality;
+pub(crate) mod pinning;
 mod poll;
 mod prctl;
 mod process_vm;

@@ -7,8 +7,14 @@ use homenode_tests::{Way, check, guest, guest_names};
 /// Guests that cannot show what a way claims, each with the reason.
 const STAYING: &[(&str, Way, &str)] = &[];
 
+/// Guests that become unable to move. They would migrate home before, and show nothing of a host.
+const PINNED: &str = "clone_raw families rows_sizes signal_leaderless threads_end";
+
 fn run(way: Way, name: &str) {
     let mut case = guest(name).stays_away();
+    if PINNED.split(' ').any(|pinned| pinned == name) {
+        case = case.env("HOMENODE_FAULT", "pinning");
+    }
     if let Some((.., reason)) = STAYING.iter().find(|row| (row.0, row.1) == (name, way)) {
         case = case.may_stay(reason);
     }
@@ -242,5 +248,37 @@ mod outgrown {
     #[test]
     fn campaign_mappings() {
         check(Way::EverySecond, &many("mappings", 10_000));
+    }
+}
+
+#[test]
+fn guests_that_become_unable_to_move_do_the_same_when_they_migrate_home_before() {
+    for name in PINNED.split(' ') {
+        check(
+            Way::Elsewhere,
+            &guest(name).needs_home("it becomes unable to move"),
+        );
+    }
+}
+
+#[test]
+fn a_call_that_works_only_at_home_succeeds_after_one_that_pins_its_process() {
+    let leaderless = "def later():
+    while ') Z' not in open('/proc/self/stat').read(): time.sleep(0.01)
+    ask()
+threading.Thread(target=later).start(); libc.pthread_exit(0)";
+    let twin = "stack = ctypes.create_string_buffer(65536)
+twin = libc.clone(libc.pause, ctypes.byref(stack, 65536), 0x100 | 17, 0); last = lambda: os.kill(twin, 9); ask()";
+    let sealed = "page = mmap.mmap(-1, 4096, mmap.MAP_PRIVATE)
+libc.syscall(462, ctypes.byref(ctypes.c_char.from_buffer(page)), ctypes.c_long(4096), ctypes.c_long(0)); ask()";
+    for pin in [leaderless, twin, sealed] {
+        let script = format!(
+            "import ctypes, mmap, os, threading, time
+libc, last = ctypes.CDLL(None), lambda: 0
+def ask(): print('unshare', libc.unshare(0), flush=True); last(); os._exit(0)
+{pin}"
+        );
+        let case = homenode_tests::Case::script("python3", &script).says("unshare 0");
+        check(Way::Elsewhere, &case.needs_home("unshare works only there"));
     }
 }

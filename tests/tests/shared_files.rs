@@ -196,6 +196,7 @@ threading.Thread(target=write, args=(mmap.mmap(file.fileno(), 9), children[0])).
 ctypes.CDLL(None).pthread_exit(0)"#;
     let program = homenode_tests::mosexec().with_file_name("migrate");
     let case = Case::script("python3", script).env("MIGRATE", &program.to_string_lossy());
+    let case = case.env("HOMENODE_FAULT", "pinning");
     let outcome = Running::start(&case.around(r#""$@" 2> log | cat"#), Way::Elsewhere).finish();
     assert_eq!(
         String::from_utf8_lossy(&outcome.stdout),

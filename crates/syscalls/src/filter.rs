@@ -119,7 +119,6 @@ pub const APART_CALLS: &[&str] = &[
     "get_robust_list",
     "rseq",
     "arch_prctl",
-    "mseal",
     "map_shadow_stack",
 ];
 

@@ -9,13 +9,12 @@ use sys::thread::lock;
 use syscalls::GuestMemory;
 use syscalls::row::{Arg, Row, Size};
 
-use super::futex;
+use super::{futex, pinning};
 use crate::call::{Syscall, Verdict};
 use crate::clone::Birth;
 use crate::coherence::spaces::Apart;
 use crate::forwarding::worker::Worker;
 use crate::guest::{Task, Thread};
-use crate::inbox::Decision;
 
 /// Bytes behind a pointer that the kernel may use, unless the call has a length: more than `struct rusage`.
 const POINTED_BYTES: u64 = 256;
@@ -31,7 +30,8 @@ pub(crate) fn check(worker: &mut Worker, call: Syscall) -> Verdict {
     let has = |index: usize, flag: i32| args[index] & flag as u64 != 0;
     let is_read_only =
         || lock(&apart.read_only).overlaps(&(args[0]..args[0].saturating_add(args[1].max(1))));
-    if would_pin(thread, row, args) && leave_before(worker, thread, row.name, row.name) {
+    let leaves = || pinning::leave_before(worker, thread, reason(row));
+    if would_pin(thread, row, args) && leaves() {
         return Verdict::Answer(ERESTARTNOINTR);
     }
     let needs_home = match i64::from(row.nr) {
@@ -80,7 +80,7 @@ fn would_pin(thread: &Thread, row: &Row, args: &[u64; 6]) -> bool {
     const ARCH_REQ_XCOMP_PERM: u64 = 0x1023;
     const ARCH_SHSTK_ENABLE: u64 = 0x5001;
     match row.name {
-        "mseal" | "map_shadow_stack" => true,
+        "map_shadow_stack" => true,
         "arch_prctl" => matches!(args[0], ARCH_REQ_XCOMP_PERM | ARCH_SHSTK_ENABLE),
         "madvise" => {
             args[2] as i32 == sys::guard_pages::INSTALL && is_paged(thread, args[0], args[1])
@@ -89,25 +89,11 @@ fn would_pin(thread: &Thread, row: &Row, args: &[u64; 6]) -> bool {
     }
 }
 
-/// A thread is about to do `what` by the call `name`, after which its process could not follow its shared memory home. So a process
-/// that runs apart migrates home now. Returns whether it does: the thread then repeats its call there.
-pub(crate) fn leave_before(worker: &Worker, thread: &Thread, name: &str, what: &str) -> bool {
-    let leave = || {
-        let what = format!("{what} while it shares memory with other nodes");
-        worker
-            .supervisor
-            .inbox
-            .migrate_home(&thread.process, HomeCall::described(name, what))
-    };
-    thread.process.memory.apart().is_some() && matches!(leave(), Decision::Leaves)
-}
-
 /// Names a call of the clone family that a process which runs apart makes at home.
 pub(crate) fn hinders_birth(thread: &Thread, birth: &Birth) -> Option<HomeCall> {
     thread.process.memory.apart()?;
-    let is_twin = birth.shares_memory() && !birth.is_thread() && !birth.is_vfork();
     let uses_paged = birth.addresses().iter().any(|at| is_paged(thread, *at, 1));
-    (is_twin || uses_paged)
+    uses_paged
         .then(|| HomeCall::described("clone", "clone with memory that it shares with other nodes"))
 }
 

@@ -27,7 +27,7 @@ use crate::clone::{Birth, CloneError};
 use crate::guest::{Task, Thread};
 use crate::guest_memory::BodyMemory;
 use crate::guest_memory::page_stage::Stage;
-use crate::handlers::paged_memory;
+use crate::handlers::{paged_memory, pinning};
 use crate::host_tid::HostTid;
 use crate::inbox::Order;
 use crate::lanes::client::CallLane;
@@ -79,7 +79,8 @@ impl Tracer {
             // No snapshot shows a child before it exists.
             return self.park(&thread, HomeCall::described("fork", "fork under --survive"));
         }
-        if let Some(what) = paged_memory::hinders_birth(&thread, &birth)
+        if let Some(what) = pinning::of_birth(&thread, &birth)
+            .or_else(|| paged_memory::hinders_birth(&thread, &birth))
             && self.obstacle(&thread.process).is_none()
         {
             return self.park(&thread, what);

@@ -164,10 +164,10 @@ pub(super) const ROWS: &[Row] = &[
     here(454, "futex_wake", &[Addr, Int, Int32, Int32], ""),
     here(455, "futex_wait", &[Addr, Int, Int, Int32, Addr, Int32], "").timed(Wait::Deadline),
     here(456, "futex_requeue", &[Addr, Int32, Int32, Int32], ""),
-    here(
+    go_home(
         462,
         "mseal",
         &[Addr, Int, Int],
-        "sealed mappings keep the process on the host node it is on",
+        "brings the process home: sealed mappings do not travel",
     ),
 ];
