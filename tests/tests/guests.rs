@@ -97,6 +97,7 @@ fn every_guest_program_is_listed() {
     names.retain(|name| name != "clock_jumps" && !name.starts_with("apart_"));
     names.retain(|name| {
         ![
+            "cpuid_beside_fault",
             "handovers",
             "interrupted_calls",
             "life_cycle",

@@ -37,7 +37,7 @@ impl Tracer {
             return self.resume(outer, Resume::Run);
         }
         if signal == libc::SIGSEGV && self.mend_fault(outer)? {
-            return self.resume(outer, Resume::Run);
+            return Ok(());
         }
         if self.discard_strange(outer, signal)? {
             return Ok(());

@@ -1,18 +1,24 @@
 //! Answers the CPUID of guests, and undoes what its fault has done to SIGSEGV.
 //!
 //! If a thread faults while it blocks or ignores SIGSEGV, the kernel resets the disposition and unblocks the signal before
-//! the tracer hears of it.
+//! the tracer hears of it. A fault of another thread that the program handles would be fatal meanwhile. So that is repeated,
+//! and a process in which it can happen migrates home.
+
+use std::sync::Arc;
 
 use image::capture::maps;
 use image::process_state::{fatal_signals, processor_faults, register_room};
-use sys::ptrace::{self, Registers};
+use reasons::{HomeCall, Reason};
+use sys::ptrace::{self, Registers, SignalFields};
 use sys::vm;
 use zerocopy::IntoBytes;
 
 use crate::guest::Thread;
 use crate::host_tid::HostTid;
-use crate::signals::{Disposition, bit};
+use crate::signals::{Disposition, bit, sets};
 use crate::tracer::injection::inject;
+use crate::tracer::resume::Resume;
+use crate::tracer::to_home::requests::Waiter;
 use crate::tracer::{Result, Tracer};
 
 /// The leaves about caches, for Intel and AMD. glibc asks for them when it has stored its room for registers.
@@ -23,7 +29,7 @@ const OTHER_FAULTS: u64 = bit(libc::SIGBUS) | bit(libc::SIGILL) | bit(libc::SIGF
 const RED_ZONE: u64 = 128;
 
 impl Tracer {
-    /// Thread `outer` is about to receive SIGSEGV. Returns whether its fault was Homenode's, and is mended.
+    /// Thread `outer` is about to receive SIGSEGV. Returns whether it gets none, and is resumed: its fault was Homenode's, or is repeated.
     pub(super) fn mend_fault(&mut self, outer: HostTid) -> Result<bool> {
         let Some(thread) = self.thread(outer) else {
             return Ok(false);
@@ -43,16 +49,48 @@ impl Tracer {
             }
             processor.answer(outer, (leaf, ecx), is_libc)
         };
-        let is_mended = processor_faults::mend(outer.raw(), processor.faults(), answer)?;
-        if is_mended {
-            restore_signal(&thread)?;
+        if !processor_faults::mend(outer.raw(), processor.faults(), answer)? {
+            if !self.lacks_handler_for_now(&thread)? {
+                return Ok(false);
+            }
+        } else if restore_signal(&thread)? && self.obstacle(&thread.process).is_none() {
+            let what = "CPUID in a thread that blocks SIGSEGV, for which it has a handler";
+            let reason = Reason::Called(HomeCall::described("cpu-features", what).for_good());
+            self.request_return(&thread.process, reason, Waiter::Fault(outer));
+            return Ok(true);
         }
-        Ok(is_mended)
+        self.resume(outer, Resume::Run).map(|()| true)
+    }
+
+    /// Whether `thread` has a fault of its own, whose handler the fault of another thread may have removed.
+    fn lacks_handler_for_now(&self, thread: &Thread) -> Result<bool> {
+        let (process, outer) = (&thread.process, thread.outer);
+        let has_fault = |other: &Arc<Thread>| {
+            // In this order: the signal is pending until the thread stops for it.
+            other.outer != outer
+                && (sets(other.outer)
+                    .is_some_and(|sets| sets.own & !sets.blocked & bit(libc::SIGSEGV) != 0)
+                    || (other.outer.signal_info()).is_ok_and(|of| {
+                        (of.signal(), of.code()) == (libc::SIGSEGV, libc::SI_KERNEL)
+                    }))
+        };
+        Ok(self.supervisor.processor.intercepts()
+            && process.has_threads()
+            && process.signals.disposition(libc::SIGSEGV) == Disposition::Handled
+            && outer.signal_info()?.code() > 0
+            && fatal_signals::is_unhandled(outer.raw(), libc::SIGSEGV)
+            && self
+                .supervisor
+                .threads
+                .of(process.pid)
+                .iter()
+                .any(has_fault))
     }
 }
 
-/// Gives SIGSEGV the disposition that it had before the fault of `thread`, and blocks it again if it was.
-fn restore_signal(thread: &Thread) -> Result<()> {
+/// Gives SIGSEGV the disposition that it had before the fault of `thread`, and blocks it again if it was. Returns
+/// whether other threads have been without their handler.
+fn restore_signal(thread: &Thread) -> Result<bool> {
     let (tid, signals) = (thread.outer.raw(), &thread.process.signals);
     let (handler, mask) = (signals.fault_handler(), ptrace::signal_mask(tid)?);
     let disposition = Disposition::of(handler);
@@ -81,7 +119,7 @@ fn restore_signal(thread: &Thread) -> Result<()> {
         }
         ptrace::set_signal_mask(tid, mask | bit(libc::SIGSEGV))?;
     }
-    Ok(())
+    Ok(is_reset && disposition == Disposition::Handled && thread.process.has_threads())
 }
 
 /// Sets the handler of SIGSEGV. Its flags and mask have outlasted the reset.
