@@ -1,5 +1,5 @@
 //! Programs that can trace others, as debuggers and strace do, or that make a process which traces
-//! them: LeakSanitizer, which AddressSanitizer includes. Also programs with libuv.
+//! them: LeakSanitizer, which AddressSanitizer includes. Also programs with libuv, and those that ask what their children have used.
 
 use std::collections::HashMap;
 use std::fs::{File, Metadata};
@@ -29,6 +29,8 @@ pub(crate) struct Imports {
     pub(crate) ptrace: bool,
     /// LeakSanitizer.
     pub(crate) leak_check: bool,
+    /// getrusage(2) or times(2).
+    usage: bool,
     /// The event loop of libuv, directly or by Node's library. A static Node shows that only by its name.
     pub(crate) libuv: bool,
 }
@@ -58,6 +60,12 @@ impl Known {
     /// Returns whether that program has LeakSanitizer or AddressSanitizer.
     pub(crate) fn has_sanitizer(&self, pid: i32) -> bool {
         self.imports(pid).leak_check
+    }
+
+    /// Returns whether that program may ask what its children have used, if it has been read.
+    pub(crate) fn asks_usage(&self, pid: i32) -> bool {
+        let known = self.remembered(new_program::executable(pid).as_ref());
+        known.is_none_or(|imports| imports.usage)
     }
 
     /// Returns whether that program has libuv.
@@ -123,6 +131,7 @@ fn imports_of(file: File) -> Imports {
         leak_check: [&b"libasan.so"[..], b"liblsan.so", b"__lsan_do_leak_check\0"]
             .into_iter()
             .any(has),
+        usage: has(b"getrusage\0") || has(b"\0times\0"),
         libuv: [&b"uv_loop_init\0"[..], b"libuv.so", b"libnode.so"]
             .into_iter()
             .any(has),
@@ -145,7 +154,11 @@ mod tests {
         let own = known.look(File::open("/proc/self/exe")?);
         assert!(own.ptrace && !own.leak_check);
         assert_eq!(known.remembered(Some(&file)), Some(own));
-        assert_eq!(known.look(File::open("/bin/sh")?), Imports::default());
+        let shell = Imports {
+            usage: true,
+            ..Imports::default()
+        };
+        assert_eq!(known.look(File::open("/bin/sh")?), shell);
         assert_eq!(lock(&known.0).len(), 2);
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! Peak memory and page faults count on whichever nodes a process has had them.
 
-use homenode_tests::{Case, Way, check, mosexec};
+use homenode_tests::{Case, Running, Way, check, mosexec};
 
 /// `fill` touches 64 MiB of small pages, and frees them. `tells` prints whether a usage has `times` as many faults, and that peak.
 const PRELUDE: &str = "import mmap, os, resource, subprocess, sys
@@ -71,7 +71,7 @@ fn time_learns_the_peak_at_home_and_outside_the_job() {
         command $time mosexec --embedded 2 --on 2 perl -e "$fill; undef \$text; system qq(migrate \$\$ 1)"; peak
         mosexec --embedded 2 --on 1 $time perl -e "system qq(migrate \$\$ 2); $fill"; peak"#;
     let case = Case::script("bash", script).argument(mosexec());
-    let done = homenode_tests::Running::start(&case, Way::Native).finish();
+    let done = Running::start(&case, Way::Native).finish();
     assert_eq!(
         String::from_utf8_lossy(&done.stdout),
         "true\n".repeat(4),
@@ -93,6 +93,33 @@ fn time_learns_the_peak_of_a_guest_that_is_killed_on_its_host_in_a_call() {
         .argument(mosexec())
         .argument(script)
         .time_limit(30);
-    let done = homenode_tests::Running::start(&case, Way::Native).finish();
+    let done = Running::start(&case, Way::Native).finish();
     assert_eq!(String::from_utf8_lossy(&done.stdout), "true\n", "{done:?}");
+}
+
+/// The child moves itself, and computes until it has used half a second. Its parent never leaves home.
+#[test]
+fn a_parent_at_home_counts_what_its_children_have_used_elsewhere() {
+    let child = "import os, subprocess, time
+subprocess.run([os.environ['MIGRATE'], str(os.getpid()), '2'], check=True)
+began = time.process_time()
+while time.process_time() < began + 0.5: sum(range(100000))";
+    let parents = [
+        "TIMEFORMAT='%U %S'; { time python3 -c \"$CHILD\"; } 2>&1",
+        "exec python3 -c 'import os, subprocess; subprocess.run([\"python3\", \"-c\", os.environ[\"CHILD\"]])
+for _ in range(50): os.getppid()
+print(*os.times()[2:4])'",
+    ];
+    for parent in parents {
+        let migrate = mosexec().with_file_name("migrate");
+        let script = format!("$MIGRATE $$ home; exec bash -c {}", "\"$PARENT\"");
+        let case = Case::script("sh", &script)
+            .env("PARENT", parent)
+            .env("CHILD", child);
+        let case = case.env("MIGRATE", &migrate.to_string_lossy());
+        let outcome = Running::start(&case, Way::Elsewhere).finish();
+        let said = String::from_utf8_lossy(&outcome.stdout);
+        let seconds: f64 = said.split_whitespace().flat_map(str::parse::<f64>).sum();
+        assert!(seconds >= 0.45, "{parent}: {outcome:?}");
+    }
 }

@@ -41,7 +41,7 @@ impl Tracer {
             .is_some_and(|tracee| tracee.pid == tid && tracee.thread.is_none())
         {
             self.tell(Event::Ending { pid: tid });
-            self.watch_parent_of_tasks(tid);
+            self.watch_parent(tid);
         }
         let leader = self.tracees.get_mut(&tid).and_then(|tracee| {
             tracee.exiting = Some(status);

@@ -1,8 +1,8 @@
 //! CPU time at home: what a process has used on hosts is added to the results of its calls.
 //!
 //! A process that has asked on a host gets a filter when it comes home, under which it stops at
-//! such calls. Its children inherit it. No other process has one: but a wait that is under way when
-//! its child ends is [watched](super::watched_calls), and the kernel is shown each [peak of memory](peak).
+//! such calls. Its children inherit it. No other process has one: but the calls of a parent around the
+//! end of its child are [watched](super::watched_calls), and the kernel is shown each [peak of memory](peak).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,11 +17,14 @@ use sys::window::Call;
 use crate::inbox::Order;
 use crate::process::kin;
 use crate::tracer::resume::Resume;
-use crate::tracer::tracee::Tracee;
+use crate::tracer::tracee::{Tracee, Watched};
 use crate::tracer::{Result, Step, Tracer};
 
 /// Time for a lane to end the body's last call and release the mailbox.
 const MAILBOX_RETRY: Duration = Duration::from_millis(1);
+/// Calls of a parent that are watched after the end of a child. All of them would slow its every call, and a filter would
+/// fail those of the debuggers that it starts.
+const CALLS_AFTER_CHILD: u16 = 128;
 
 impl Tracer {
     /// Handles a stop of a thread by a seccomp filter.
@@ -74,31 +77,29 @@ impl Tracer {
         }
     }
 
-    /// Watches the threads at home that wait for the end of `child` and for what it has used.
-    pub(super) fn watch_waits_for(&mut self, child: i32) {
-        let parent = kin::parent(child);
-        if self.job.accounts.counts(parent) || self.deputy(parent).is_some() {
+    /// Watches the parent of process `child`, which ends, if that has used time on other nodes: the threads that wait for
+    /// its usage, and the next calls of a program that may ask for the usage of all its children.
+    pub(super) fn watch_parent(&mut self, child: i32) {
+        let (parent, accounts) = (kin::parent(child), &self.job.accounts);
+        if accounts.counts(parent)
+            || self.deputy(parent).is_some()
+            || !self.tracees.contains_key(&parent)
+            || !accounts.has_time_elsewhere(child)
+        {
             return;
         }
-        let threads = self
-            .tracees
-            .iter()
-            .filter(|(_, tracee)| tracee.pid == parent);
-        for tid in Vec::from_iter(
-            threads
-                .map(|(tid, _)| *tid)
-                .filter(|tid| waits_for_usage(*tid)),
-        ) {
-            self.watch_running(tid);
+        for tid in self.processes.threads_of(parent) {
+            if waits_for_usage(tid) {
+                self.watch_running(tid);
+            }
         }
-    }
-
-    /// Watches the next calls of the parent of process `child`, which ends, if tasks have computed for that. A shell
-    /// asks for the time of its children behind its wait.
-    pub(super) fn watch_parent_of_tasks(&mut self, child: i32) {
-        if self.job.setup.tasks.is_some() && self.job.accounts.has_time_elsewhere(child) {
-            self.watch_waits_for(child);
-            self.watch_running(kin::parent(child));
+        if self.job.setup.tasks.is_some() || self.job.debuggers.asks_usage(parent) {
+            self.watch_running(parent);
+            if let Some(watched) =
+                (self.tracees.get_mut(&parent)).and_then(|of| of.watched.as_mut())
+            {
+                watched.stops_left = Watched::stops_of(CALLS_AFTER_CHILD);
+            }
         }
     }
 

@@ -30,7 +30,7 @@ impl Tracer {
         if self.show_peak(pid, wait_status) {
             return Ok(());
         }
-        self.watch_waits_for(pid);
+        self.watch_parent(pid);
         let Some(tracee) = self.tracees.get_mut(&pid) else {
             return Ok(());
         };
