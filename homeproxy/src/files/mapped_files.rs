@@ -72,7 +72,7 @@ struct Kept {
     leased: bool,
     /// Whether another process wants to write it.
     breaking: bool,
-    /// What stands in for a lease that cannot be had.
+    /// What notices the writers that no lease holds back.
     watched: Option<Watched>,
     /// Whether it has been written since `identity` was computed.
     is_overwritten: bool,
@@ -285,6 +285,8 @@ impl Mapped {
     ) -> Result<FileIdentity, &'static str> {
         let meta = file.metadata().map_err(|_| "it is gone")?;
         let inode = (meta.dev(), meta.ino());
+        // The open may have found what another machine has written.
+        self.compare(inode, overwrites::stamp(&file));
         let mut kept = lock(&self.kept);
         if self.is_full(&kept, inode) {
             return Err(FULL);
@@ -302,12 +304,18 @@ impl Mapped {
             return Err(WRITTEN);
         }
         let leased = known.filter(|known| known.leased);
-        let unchanged = leased.filter(|k| !k.breaking).map(|k| k.identity.clone());
+        let unchanged = leased
+            .filter(|k| !k.breaking && !k.is_overwritten)
+            .map(|k| k.identity.clone());
         let file = leased.map_or(file, |known| Arc::clone(&known.file));
         drop(kept);
         // Before the file is read. A large one has no copy.
-        let needs_watch = matches!(hold, Hold::Unknown) && meta.len() <= FILE_BYTES_MAX;
-        let watched = needs_watch.then(|| self.watches.add(&file)).flatten();
+        let is_leased = matches!(hold, Hold::Leased);
+        let needs_watch = meta.len() <= FILE_BYTES_MAX
+            && (matches!(hold, Hold::Unknown) || is_leased && !is_local(&file));
+        let watched = needs_watch
+            .then(|| self.watches.add(&file, is_leased))
+            .flatten();
         if needs_watch && watched.is_none() && !anyway {
             return Err("it cannot be watched, since inotify's limits are reached");
         }
@@ -325,18 +333,17 @@ impl Mapped {
             // Closing the descriptor ends the lease.
             return Err(FULL);
         }
-        let leased = matches!(hold, Hold::Leased);
-        let new = || Kept::new(Arc::clone(&file), &identity, leased);
+        let new = || Kept::new(Arc::clone(&file), &identity, is_leased);
         let entry = kept.entry(inode).or_insert_with(new);
         if entry.breaking && !anyway {
             return Err("a process is opening it for writing");
         }
         if entry.watched.is_some() && entry.identity.digest != identity.digest {
-            // An open has found what another machine has written.
+            // Its times are too coarse to show that.
             self.mark(&mut stale, entry);
         }
         if !entry.leased {
-            (entry.file, entry.leased) = (Arc::clone(&file), leased);
+            (entry.file, entry.leased) = (Arc::clone(&file), is_leased);
         }
         entry.identity.clone_from(&identity);
         entry.is_overwritten = false;
@@ -400,7 +407,8 @@ impl Mapped {
     ) -> Option<()> {
         let meta = file.metadata().ok()?;
         if let Some(kept) = lock(&self.kept).get_mut(&(meta.dev(), meta.ino()))
-            && (kept.leased || kept.watched.is_some() && !kept.is_overwritten)
+            && (kept.leased || kept.watched.is_some())
+            && !kept.is_overwritten
             && !kept.breaking
             && kept.identity.digest == *digest
         {

@@ -51,12 +51,13 @@ pub(super) struct Watched {
 pub(super) struct Written(Option<Vec<Watch>>);
 
 impl Watches {
-    /// Begins to watch `file`. `None`: the user has no instance or watch left for it.
-    pub(super) fn add(self: &Arc<Self>, file: &File) -> Option<Watched> {
+    /// Begins to watch `file`. `is_leased`: only other machines write it unseen.
+    /// `None`: the user has no instance or watch left for it.
+    pub(super) fn add(self: &Arc<Self>, file: &File, is_leased: bool) -> Option<Watched> {
         let link = format!("/proc/self/fd/{}", file.as_raw_fd());
         let path = fs::read_link(&link).ok()?;
         let is_lasting = SYSTEM_DIRECTORIES.iter().any(|of| path.starts_with(of));
-        let watch = match is_lasting || is_library(file) {
+        let watch = match is_leased || is_lasting || is_library(file) {
             true => None,
             false => Some((Arc::clone(self), self.watch(&link)?)),
         };
