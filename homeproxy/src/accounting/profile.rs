@@ -10,6 +10,7 @@ use node::api::job::HOME_NODE;
 use node::api::job_setup::Setup;
 use node::resources::cpu_quota::Quota;
 use protocol::Traffic;
+use reasons::Reason;
 use sys::pidfd;
 
 use crate::accounting::fact::{Entry, Fact};
@@ -19,6 +20,9 @@ use crate::accounting::stats::Totals;
 use crate::accounting::tasks::Tasks;
 use crate::accounting::timeline::Timeline;
 use crate::accounting::waits::Waits;
+
+/// Most reasons that are counted: some name a process.
+const REASONS_MAX: usize = 256;
 
 /// The profile of one job.
 pub(crate) struct Profile {
@@ -30,6 +34,8 @@ pub(crate) struct Profile {
     command: Vec<String>,
     waits: Waits,
     moves: u64,
+    /// How many times a process has had to migrate home, by the reason.
+    returns: BTreeMap<String, u64>,
     /// Time before the command, in which mosexec has logged in to hosts.
     waited_us: u64,
     /// CPU time of bodies that have ended or left, by node.
@@ -57,6 +63,7 @@ impl Profile {
             command: setup.command.clone(),
             waits: Waits::default(),
             moves: 0,
+            returns: BTreeMap::new(),
             waited_us: setup.waited_us,
             cpu_us: BTreeMap::new(),
             tasks: setup.tasks.map(|_| Tasks::default()),
@@ -66,6 +73,14 @@ impl Profile {
     pub(super) fn apply(&mut self, entry: &Entry<'_>) {
         match entry.event {
             Fact::MoveAnnounced => self.moves += 1,
+            Fact::CameHome { reason, .. }
+                if !matches!(reason, Reason::Asked | Reason::Chosen(_)) =>
+            {
+                let text = reason.to_string();
+                if self.returns.len() < REASONS_MAX || self.returns.contains_key(&text) {
+                    *self.returns.entry(text).or_default() += 1;
+                }
+            }
             Fact::RoundTrip { call } => self.waits.round_trip(call),
             Fact::Waited { wait, .. } => self.waits.add(wait),
             Fact::Computed { node, used } => {
@@ -107,6 +122,8 @@ impl Profile {
         let away = self.cpu_us.into_iter();
         let mut cpu_away_us: Vec<_> = away.map(|(node, us)| (node_name(node), us)).collect();
         cpu_away_us.sort_by_key(|(_, us)| std::cmp::Reverse(*us));
+        let mut returns = Vec::from_iter(self.returns);
+        returns.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
         let figures = Figures {
             elapsed_us: elapsed_us + self.waited_us,
             command: self.command,
@@ -116,6 +133,7 @@ impl Profile {
             cpu_proxy_us,
             totals,
             moves: self.moves,
+            returns,
             idle_cause: idle.and_then(IdleTime::main_cause),
             wasted: idle.map(IdleTime::wasted).unwrap_or_default(),
             whole: idle.and_then(|idle| idle.whole(elapsed_us + self.waited_us)),

@@ -35,6 +35,8 @@ pub(crate) struct Figures {
     pub(crate) totals: Totals,
     /// The moves that `--verbose` names.
     pub(crate) moves: u64,
+    /// Why processes have had to migrate home, and how many times, the most frequent first.
+    pub(crate) returns: Vec<(String, u64)>,
     /// Why hosts were idle, if that has cost much.
     pub(crate) idle_cause: Option<Cause>,
     /// The nodes that had idle cores while processes waited.
@@ -154,11 +156,13 @@ impl Figures {
             ("moves", format!("{moves}, stopped for {downtime} in sum")),
         ];
         let line = |(label, text): (&str, String)| format!("{label:<16} {}", printable(&text));
+        let returns = self.returns.iter().take(LISTED_MAX);
         let wasted = self.wasted.iter().take(LISTED_MAX);
         let wasted = wasted.filter(|it| it.us() > self.elapsed_us / WASTE_PART_MIN);
         lines
             .into_iter()
             .chain(self.tasks.as_ref().map_or(of_guests.into(), Tasks::lines))
+            .chain(returns.map(|(why, count)| ("came home", format!("{count}, since {why}"))))
             .chain(wasted.map(|waste| ("idle cores", waste_in_words(waste))))
             .chain(advice(self).map(|text| ("would help most", text)))
             .chain(for_whole(self).map(|text| ("with --whole", text)))
@@ -269,6 +273,7 @@ mod tests {
             cpu_away_us: vec![("far".into(), 3_500_000)],
             cpu_proxy_us: 250_000,
             moves: 1,
+            returns: Vec::new(),
             idle_cause: Some(Cause::Number("\x1b".into())),
             totals: Totals {
                 processes: 104,
