@@ -19,7 +19,7 @@ static const char *migrate_alone(pid_t pid, int node)
     return said;
 }
 
-static void place(pid_t pid, int node)
+__attribute__((unused)) static void place(pid_t pid, int node)
 {
     const char *said = getenv("MIGRATE") ? migrate_alone(pid, node) : "";
     if (!strstr(said, "there already"))

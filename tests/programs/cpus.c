@@ -11,8 +11,11 @@
 
 #ifdef ASK
 int ASK(void);
+/* It may be a system call. */
+#define ROUNDS 200000
 #else
 #define ASK sched_getcpu
+#define ROUNDS 20000000
 #endif
 
 static int allowed(void) {
@@ -41,7 +44,7 @@ static void count(void) {
 }
 
 static void *spin(void *highest) {
-    for (int round = 0; round < 20000000; round++) {
+    for (int round = 0; round < ROUNDS; round++) {
         int cpu = ASK();
         if (cpu > *(int *)highest) *(int *)highest = cpu;
     }

@@ -99,7 +99,11 @@ fn is_killed_with_its_lock(steps: &[&[&str]], event: &[&str]) {
             let pid = owner.parse().expect("a pid");
             kill(Pid::from_raw(pid), Signal::SIGKILL).expect("a process of the job");
             let has_ended = || homenode_tests::Process::read(pid).is_none_or(|it| it.state == 'Z');
-            wait_for(has_ended, || "the owner does not end".to_owned());
+            // Only home's tracer lets it end.
+            wait_for(
+                || event[0] == "home:" || has_ended(),
+                || "the owner does not end".to_owned(),
+            );
             drop(held);
         });
         let outcome = running.finish();
@@ -109,15 +113,24 @@ fn is_killed_with_its_lock(steps: &[&[&str]], event: &[&str]) {
 }
 
 const ARRIVES: &[&str] = &["node3:", "order", "Arrive"];
+const LEAVING_HOME: [&[&str]; 3] = [
+    &["home:", "phase", "-> Away"],
+    &["home:", "tell node 3", "Place"],
+    ARRIVES,
+];
 
 #[test]
 fn a_robust_lock_passes_on_when_its_owner_is_killed_while_its_group_leaves_home() {
-    is_killed_with_its_lock(&[&["home"], &["3"]], ARRIVES);
+    for event in LEAVING_HOME {
+        is_killed_with_its_lock(&[&["home"], &["3"]], event);
+    }
 }
 
 #[test]
 fn a_robust_lock_passes_on_when_its_owner_is_killed_while_it_leaves_alone() {
-    is_killed_with_its_lock(&[&["home"], &["--alone", "3"]], ARRIVES);
+    for event in LEAVING_HOME {
+        is_killed_with_its_lock(&[&["home"], &["--alone", "3"]], event);
+    }
 }
 
 #[test]

@@ -89,16 +89,15 @@ fn nothing_is_said_of_a_process_that_is_killed_while_its_host_sends_it() {
     );
 }
 
-/// The kernel reports the younger thread first, which has the program's own fault.
 #[test]
 fn a_fault_keeps_its_handler_while_another_thread_executes_cpuid() {
     let case = guest("cpuid_beside_fault").env("HOMENODE_FAULT", "same-processor");
     let (case, holds) = Holds::of(case.option("--verbose"));
     let running = Running::start(&case, Way::Elsewhere);
     running.await_output("ready");
-    let held = holds.at(&["node2:", "obey", "Signal"], || {
-        kill(Pid::from_raw(running.pid()), Signal::SIGWINCH).expect("the command");
-    });
+    let cause = |name| std::fs::write(running.work().join(name), "").expect("a file");
+    let held = holds.at(&["node2:", "stop", "Signal(11)"], || cause("fault"));
+    cause("ask");
     let stopped = || {
         let threads = |of: &Process| sys::proc_text::numbers_in(format!("/proc/{}/task", of.pid));
         let all = running.processes("cpuid_beside_fault");
@@ -109,10 +108,7 @@ fn a_fault_keeps_its_handler_while_another_thread_executes_cpuid() {
             .filter_map(Process::read);
         threads.filter(|thread| thread.state == 't').count()
     };
-    for (count, name) in [(1, "ask"), (2, "fault")] {
-        std::fs::write(running.work().join(name), "").expect("a file");
-        wait_for(|| stopped() >= count, || format!("no stop after {name}"));
-    }
+    wait_for(|| stopped() >= 2, || "no fault of CPUID".to_owned());
     drop(held);
     let outcome = running.finish();
     assert_eq!(outcome.status, Status::Exited(0), "{outcome:?}");

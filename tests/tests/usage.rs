@@ -111,13 +111,13 @@ for _ in range(50): os.getppid()
 print(*os.times()[2:4])'",
     ];
     for parent in parents {
+        let script = r#"exec "$0" --embedded 2 --on 1 bash -c "$PARENT""#;
+        let case = Case::script("sh", script).argument(mosexec());
+        let case = case.env("PARENT", parent).env("CHILD", child);
         let migrate = mosexec().with_file_name("migrate");
-        let script = format!("$MIGRATE $$ home; exec bash -c {}", "\"$PARENT\"");
-        let case = Case::script("sh", &script)
-            .env("PARENT", parent)
-            .env("CHILD", child);
         let case = case.env("MIGRATE", &migrate.to_string_lossy());
-        let outcome = Running::start(&case, Way::Elsewhere).finish();
+        let outcome = Running::start(&case, Way::Native).finish();
+        assert_eq!(String::from_utf8_lossy(&outcome.stderr), "");
         let said = String::from_utf8_lossy(&outcome.stdout);
         let seconds: f64 = said.split_whitespace().flat_map(str::parse::<f64>).sum();
         assert!(seconds >= 0.45, "{parent}: {outcome:?}");
