@@ -114,7 +114,7 @@ fn is_killed_with_its_lock(steps: &[&[&str]], event: &[&str]) {
 
 const ARRIVES: &[&str] = &["node3:", "order", "Arrive"];
 const LEAVING_HOME: [&[&str]; 3] = [
-    &["home:", "phase", "-> Away"],
+    &["home:", "phase", "-> away"],
     &["home:", "tell node 3", "Place"],
     ARRIVES,
 ];

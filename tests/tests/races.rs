@@ -99,13 +99,12 @@ fn a_fault_keeps_its_handler_while_another_thread_executes_cpuid() {
     let held = holds.at(&["node2:", "stop", "Signal(11)"], || cause("fault"));
     cause("ask");
     let stopped = || {
-        let threads = |of: &Process| sys::proc_text::numbers_in(format!("/proc/{}/task", of.pid));
-        let all = running.processes("cpuid_beside_fault");
-        let threads = all
-            .iter()
-            .flat_map(threads)
-            .flatten()
-            .filter_map(Process::read);
+        // The executable of a body is not its program.
+        let comm = |pid: &i32| sys::proc_text::read(format!("/proc/{pid}/comm"));
+        let is_own = |pid: &i32| comm(pid).is_ok_and(|name| name.starts_with("cpuid_beside"));
+        let threads = |pid| sys::proc_text::numbers_in(format!("/proc/{pid}/task"));
+        let all = sys::proc_text::processes().filter(is_own);
+        let threads = all.flat_map(threads).flatten().filter_map(Process::read);
         threads.filter(|thread| thread.state == 't').count()
     };
     wait_for(|| stopped() >= 2, || "no fault of CPUID".to_owned());
