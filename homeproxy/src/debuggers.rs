@@ -1,5 +1,6 @@
 //! Programs that can trace others, as debuggers and strace do, or that make a process which traces
-//! them: LeakSanitizer, which AddressSanitizer includes. Also programs with libuv, and those that ask what their children have used.
+//! them: LeakSanitizer, which AddressSanitizer includes. Also programs with libuv, and those that ask what their
+//! children have used.
 
 use std::collections::HashMap;
 use std::fs::{File, Metadata};

@@ -1,4 +1,5 @@
-/* The test moves the owner of a robust lock, and kills it meanwhile. Arguments: the kind of memory, and the owner's thread. */
+/* The test moves the owner of a robust lock, and kills it meanwhile. Arguments: the kind of memory, and the owner's
+ * thread. */
 #include "apart.h"
 
 static pthread_mutex_t *mutex;

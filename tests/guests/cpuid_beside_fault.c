@@ -1,4 +1,5 @@
-/* A thread that blocks all signals executes CPUID when the file `ask` exists. Another has a handled fault at `fault`. */
+/* A thread that blocks all signals executes CPUID when the file `ask` exists. Another has a handled fault at `fault`.
+ * */
 #include "guest.h"
 #include <cpuid.h>
 #include <stdatomic.h>

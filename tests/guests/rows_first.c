@@ -3,6 +3,9 @@
 #include "shown.h"
 #include <linux/kcmp.h>
 
+#ifndef SYS_mseal
+#define SYS_mseal 462
+#endif
 #define FIRST(...) APART(TRY(__VA_ARGS__))
 
 static void option(int family, int level, int name)
@@ -37,6 +40,7 @@ int main(void)
     FIRST(io_uring_enter, fd);
     FIRST(io_uring_register, fd);
     FIRST(iopl, 4);
+    FIRST(mseal, 1, 0, 0);
     FIRST(process_madvise, fd, NULL, 0, MADV_COLD, 0);
     FIRST(setns, fd, 0);
     /* PACKET_TX_RING and PACKET_FANOUT_DATA; the rings of XDP. */

@@ -119,7 +119,8 @@ fn a_host_that_has_only_other_cpus_shows_them_as_possible() {
     );
 }
 
-/// Defines `ask`, which returns the number of the caller's CPU in the way that `$1` says, and builds the program around it.
+/// Defines `ask`, which returns the number of the caller's CPU in the way that `$1` says, and builds the program around
+/// it.
 const BUILD: &str = r#"
 build() {
     printf '#define _GNU_SOURCE\n#include <dlfcn.h>\n#include <sched.h>\n#include <unistd.h>\n' > ask.c

@@ -167,7 +167,8 @@ in_both_suites! {
     processes_that_share_memory_run_apart
 }
 
-/// No lease can be had on root's file. The program learns of the write by a result, by a signal, or only by its mapping.
+/// No lease can be had on root's file. The program learns of the write by a result, by a signal, or only by its
+/// mapping.
 #[test]
 fn a_mapping_follows_the_file_of_another_user_that_is_overwritten() {
     if !nix::unistd::geteuid().is_root() {

@@ -298,7 +298,8 @@ fn forget_process(
     for (thread, (window, mailbox)) in image.threads.iter().zip(&mut *mailboxes) {
         let mut maker = Maker::new(thread.tid, windows[*window].address, mailbox);
         maker.unregister_sequences(thread);
-        // If the process is killed before it has a body, this kernel releases the futexes in the memory that it has kept.
+        // If the process is killed before it has a body, this kernel releases the futexes in the memory that it has
+        // kept.
         let is_own = |futex: &SharedFutex| futex.tid == thread.tid && !is_paged(futex.object);
         if !futexes.iter().any(is_own) {
             let nothing = [0, ROBUST_LIST_BYTES];

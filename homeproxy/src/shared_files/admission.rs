@@ -35,10 +35,6 @@ impl SharedFiles {
         let _adding = lock(&self.adding);
         if let Wanted::File(file) = wanted {
             memfds::check_sharing(file, is_written).map_err(Reason::Unshareable)?;
-            // Only at home does the very store get SIGBUS that finds no room.
-            if is_written && !has_room_for_holes(file, &file.metadata().map_err(Reason::failed)?) {
-                return unshareable("its disk has no room for all of it");
-            }
         }
         let mut state = lock(&self.state);
         let known = state.number_of(wanted);
@@ -52,6 +48,9 @@ impl SharedFiles {
             if is_current && !(by.is_apart && object.by.is_empty()) {
                 if object.bytes() > BYTES_MAX {
                     return Err(Reason::SharedFileGrown);
+                }
+                if let Wanted::File(file) = wanted {
+                    check_disk(file, is_written)?;
                 }
                 if is_written && !object.is_written {
                     object.copy.reopen(wanted.open(true)?);
@@ -121,6 +120,7 @@ impl SharedFiles {
             return unshareable("other users may write it");
         }
         self.check_room(meta.len(), by)?;
+        check_disk(file, is_written)?;
         let path = std::fs::read_link(link_to(file)).unwrap_or_default();
         let is_watchable = is_written && is_watchable(&path.to_string_lossy());
         if let Some(other) = is_watchable.then(|| watchers::of_close(&path)).flatten() {
@@ -195,6 +195,14 @@ impl SharedFiles {
         };
         drop(state);
         by.host.tell_of_object(number, news);
+    }
+}
+
+/// Checks that every store into `file` would find room. Only at home does the very store get SIGBUS that finds none.
+fn check_disk(file: &File, is_written: bool) -> Result<(), Reason> {
+    match is_written && !has_room_for_holes(file, &file.metadata().map_err(Reason::failed)?) {
+        true => unshareable("its disk has no room for all of it"),
+        false => Ok(()),
     }
 }
 

@@ -213,7 +213,8 @@ impl SharedFiles {
         self.release(pid, |number| is_paged(number) && !objects.contains(&number));
     }
 
-    /// Releases those of the `futexes` that their threads, which have ended, still hold. A thread of its own waits for their pages.
+    /// Releases those of the `futexes` that their threads, which have ended, still hold. A thread of its own waits for
+    /// their pages.
     pub(crate) fn release_futexes(&self, futexes: Vec<SharedFutex>) {
         let state = lock(&self.state);
         let with_contents = |futex: SharedFutex| {

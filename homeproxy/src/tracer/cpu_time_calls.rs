@@ -22,8 +22,8 @@ use crate::tracer::{Result, Step, Tracer};
 
 /// Time for a lane to end the body's last call and release the mailbox.
 const MAILBOX_RETRY: Duration = Duration::from_millis(1);
-/// Calls of a parent that are watched after the end of a child. All of them would slow its every call, and a filter would
-/// fail those of the debuggers that it starts.
+/// Calls of a parent that are watched after the end of a child. All of them would slow its every call, and a filter
+/// would fail those of the debuggers that it starts.
 const CALLS_AFTER_CHILD: u16 = 128;
 
 impl Tracer {
@@ -77,8 +77,8 @@ impl Tracer {
         }
     }
 
-    /// Watches the parent of process `child`, which ends, if that has used time on other nodes: the threads that wait for
-    /// its usage, and the next calls of a program that may ask for the usage of all its children.
+    /// Watches the parent of process `child`, which ends, if that has used time on other nodes: the threads that wait
+    /// for its usage, and the next calls of a program that may ask for the usage of all its children.
     pub(super) fn watch_parent(&mut self, child: i32) {
         let (parent, accounts) = (kin::parent(child), &self.job.accounts);
         if accounts.counts(parent)

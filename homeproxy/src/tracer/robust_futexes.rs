@@ -23,7 +23,8 @@ use crate::process::deputy::Deputy;
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Tracer {
-    /// Has the hosts of a killed `deputy` settle who releases its futexes. Call this before its host is asked for its end.
+    /// Has the hosts of a killed `deputy` settle who releases its futexes. Call this before its host is asked for its
+    /// end.
     pub(super) fn end_transit(&self, deputy: &Deputy) {
         let Some(captured) = lock(&deputy.image).clone() else {
             return;

@@ -1,5 +1,5 @@
-//! Calls after which a process cannot move any more. A guest makes them at home: on its host it could neither make a call
-//! that works only at home, nor follow its shared memory or a mapped file there, nor outlast a drain.
+//! Calls after which a process cannot move any more. A guest makes them at home: on its host it could neither make a
+//! call that works only at home, nor follow its shared memory or a mapped file there, nor outlast a drain.
 
 use reasons::HomeCall;
 
@@ -12,7 +12,8 @@ fn is_to_leave(thread: &Thread) -> bool {
     thread.process.memory.apart().is_some() || protocol::fault_injection::point("pinning").is_ok()
 }
 
-/// Has the process of `thread` migrate home for such a `call`. Returns whether it does: the thread then repeats its call there.
+/// Has the process of `thread` migrate home for such a `call`. Returns whether it does: the thread then repeats its
+/// call there.
 pub(super) fn leave_before(worker: &Worker, thread: &Thread, call: HomeCall) -> bool {
     let inbox = &worker.supervisor.inbox;
     is_to_leave(thread) && matches!(inbox.migrate_home(&thread.process, call), Decision::Leaves)

@@ -184,8 +184,8 @@ mod tests {
 }
 
 impl DeputyThread {
-    /// Empties the list of robust futexes in the retained memory: the body holds or has released them. Call this before the
-    /// thread ends or executes a program, when home's kernel follows that list.
+    /// Empties the list of robust futexes in the retained memory: the body holds or has released them. Call this before
+    /// the thread ends or executes a program, when home's kernel follows that list.
     pub(crate) fn disown_futexes(&self) {
         if self.deputy.kept().is_here() {
             robust_futexes::empty(self.tid);

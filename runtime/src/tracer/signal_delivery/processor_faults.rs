@@ -1,8 +1,8 @@
 //! Answers the CPUID of guests, and undoes what its fault has done to SIGSEGV.
 //!
 //! If a thread faults while it blocks or ignores SIGSEGV, the kernel resets the disposition and unblocks the signal before
-//! the tracer hears of it. A fault of another thread that the program handles would be fatal meanwhile. So that is repeated,
-//! and a process in which it can happen migrates home.
+//! the tracer hears of it. A fault of another thread that the program handles would be fatal meanwhile. So that is
+//! repeated, and a process in which it can happen migrates home.
 
 use std::sync::Arc;
 
@@ -29,7 +29,8 @@ const OTHER_FAULTS: u64 = bit(libc::SIGBUS) | bit(libc::SIGILL) | bit(libc::SIGF
 const RED_ZONE: u64 = 128;
 
 impl Tracer {
-    /// Thread `outer` is about to receive SIGSEGV. Returns whether it gets none, and is resumed: its fault was Homenode's, or is repeated.
+    /// Thread `outer` is about to receive SIGSEGV. Returns whether it gets none, and is resumed: its fault was
+    /// Homenode's, or is repeated.
     pub(super) fn mend_fault(&mut self, outer: HostTid) -> Result<bool> {
         let Some(thread) = self.thread(outer) else {
             return Ok(false);
