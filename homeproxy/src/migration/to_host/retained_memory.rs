@@ -164,6 +164,16 @@ impl Deputy {
     }
 }
 
+impl DeputyThread {
+    /// Empties the list of robust futexes in the retained memory: the body holds or has released them. Call this before
+    /// the thread ends or executes a program, when home's kernel follows that list.
+    pub(crate) fn disown_futexes(&self) {
+        if self.deputy.kept().is_here() {
+            robust_futexes::empty(self.tid);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -180,15 +190,5 @@ mod tests {
         kept.end_drop();
         kept.make_due();
         assert_eq!(kept.begin_drop(), None);
-    }
-}
-
-impl DeputyThread {
-    /// Empties the list of robust futexes in the retained memory: the body holds or has released them. Call this before
-    /// the thread ends or executes a program, when home's kernel follows that list.
-    pub(crate) fn disown_futexes(&self) {
-        if self.deputy.kept().is_here() {
-            robust_futexes::empty(self.tid);
-        }
     }
 }
