@@ -1,5 +1,6 @@
 //! Programs that can trace others, as debuggers and strace do, or that make a process which traces
-//! them: LeakSanitizer, which AddressSanitizer includes. Also programs that ask on which CPU they run, and those with libuv.
+//! them: LeakSanitizer, which AddressSanitizer includes. Also programs with libuv, and those that ask what their
+//! children have used.
 
 use std::collections::HashMap;
 use std::fs::{File, Metadata};
@@ -29,8 +30,8 @@ pub(crate) struct Imports {
     pub(crate) ptrace: bool,
     /// LeakSanitizer.
     pub(crate) leak_check: bool,
-    /// getcpu(2), or restartable sequences.
-    cpu_number: bool,
+    /// getrusage(2) or times(2).
+    usage: bool,
     /// The event loop of libuv, directly or by Node's library. A static Node shows that only by its name.
     pub(crate) libuv: bool,
 }
@@ -62,9 +63,10 @@ impl Known {
         self.imports(pid).leak_check
     }
 
-    /// Returns whether that program asks on which CPU it runs. Misses what only its libraries do.
-    pub(crate) fn reads_cpu_number(&self, pid: i32) -> bool {
-        self.imports(pid).cpu_number
+    /// Returns whether that program may ask what its children have used, if it has been read.
+    pub(crate) fn asks_usage(&self, pid: i32) -> bool {
+        let known = self.remembered(new_program::executable(pid).as_ref());
+        known.is_none_or(|imports| imports.usage)
     }
 
     /// Returns whether that program has libuv.
@@ -130,9 +132,7 @@ fn imports_of(file: File) -> Imports {
         leak_check: [&b"libasan.so"[..], b"liblsan.so", b"__lsan_do_leak_check\0"]
             .into_iter()
             .any(has),
-        cpu_number: has(b"getcpu\0")
-            || has(b"__rseq_")
-            || elf.section_by_name_bytes(b"__rseq_cs").is_some(),
+        usage: has(b"getrusage\0") || has(b"\0times\0"),
         libuv: [&b"uv_loop_init\0"[..], b"libuv.so", b"libnode.so"]
             .into_iter()
             .any(has),
@@ -155,7 +155,11 @@ mod tests {
         let own = known.look(File::open("/proc/self/exe")?);
         assert!(own.ptrace && !own.leak_check);
         assert_eq!(known.remembered(Some(&file)), Some(own));
-        assert_eq!(known.look(File::open("/bin/sh")?), Imports::default());
+        let shell = Imports {
+            usage: true,
+            ..Imports::default()
+        };
+        assert_eq!(known.look(File::open("/bin/sh")?), shell);
         assert_eq!(lock(&known.0).len(), 2);
         Ok(())
     }

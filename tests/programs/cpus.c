@@ -9,6 +9,15 @@
 #include <string.h>
 #include <unistd.h>
 
+#ifdef ASK
+int ASK(void);
+/* It may be a system call. */
+#define ROUNDS 200000
+#else
+#define ASK sched_getcpu
+#define ROUNDS 20000000
+#endif
+
 static int allowed(void) {
     cpu_set_t set;
     assert(sched_getaffinity(0, sizeof set, &set) == 0);
@@ -35,8 +44,8 @@ static void count(void) {
 }
 
 static void *spin(void *highest) {
-    for (int round = 0; round < 20000000; round++) {
-        int cpu = sched_getcpu();
+    for (int round = 0; round < ROUNDS; round++) {
+        int cpu = ASK();
         if (cpu > *(int *)highest) *(int *)highest = cpu;
     }
     return NULL;

@@ -89,6 +89,32 @@ fn nothing_is_said_of_a_process_that_is_killed_while_its_host_sends_it() {
     );
 }
 
+#[test]
+fn a_fault_keeps_its_handler_while_another_thread_executes_cpuid() {
+    let case = guest("cpuid_beside_fault").env("HOMENODE_FAULT", "same-processor");
+    let (case, holds) = Holds::of(case.option("--verbose"));
+    let running = Running::start(&case, Way::Elsewhere);
+    running.await_output("ready");
+    let cause = |name| std::fs::write(running.work().join(name), "").expect("a file");
+    let held = holds.at(&["node2:", "stop", "Signal(11)"], || cause("fault"));
+    cause("ask");
+    let stopped = || {
+        // The executable of a body is not its program.
+        let comm = |pid: &i32| sys::proc_text::read(format!("/proc/{pid}/comm"));
+        let is_own = |pid: &i32| comm(pid).is_ok_and(|name| name.starts_with("cpuid_beside"));
+        let threads = |pid| sys::proc_text::numbers_in(format!("/proc/{pid}/task"));
+        let all = sys::proc_text::processes().filter(is_own);
+        let threads = all.flat_map(threads).flatten().filter_map(Process::read);
+        threads.filter(|thread| thread.state == 't').count()
+    };
+    wait_for(|| stopped() >= 2, || "no fault of CPUID".to_owned());
+    drop(held);
+    let outcome = running.finish();
+    assert_eq!(outcome.status, Status::Exited(0), "{outcome:?}");
+    let said = String::from_utf8_lossy(&outcome.stderr);
+    assert!(said.contains("moved home: it called CPUID"), "{said}");
+}
+
 /// The signal that ends the wait is due on the host when the recall arrives.
 #[test]
 fn a_wait_keeps_its_own_signal_mask_when_a_move_meets_its_end() {

@@ -400,7 +400,7 @@ fn a_detached_job_keeps_its_node_without_home_and_gives_it_back_at_its_end() {
         USER,
         "--clear-groups",
     ];
-    let said = slurm.run(1, &[&user[..], &["bash", "-c", script]].concat());
+    let said = slurm.run(1, &[&user[..], &["timeout", "60", "bash", "-xc", script]].concat());
     assert_eq!(said, "R\ndone\nmade\n9\nsaved\n");
     slurm.await_nothing_left();
 }

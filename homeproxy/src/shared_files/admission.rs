@@ -13,7 +13,7 @@ use sys::thread::lock;
 
 use super::object::{Keeper, Object, Origin, State};
 use super::{BYTES_MAX, FILES_MAX, Mapper, SharedFiles, Wanted, link_to, open_again, unshareable};
-use crate::file_facts::file_systems::is_local;
+use crate::file_facts::file_systems::{has_room_for_holes, is_local};
 use crate::file_facts::memfds;
 use crate::file_facts::watchers;
 use crate::file_facts::writers::Identity;
@@ -48,6 +48,9 @@ impl SharedFiles {
             if is_current && !(by.is_apart && object.by.is_empty()) {
                 if object.bytes() > BYTES_MAX {
                     return Err(Reason::SharedFileGrown);
+                }
+                if let Wanted::File(file) = wanted {
+                    check_disk(file, is_written)?;
                 }
                 if is_written && !object.is_written {
                     object.copy.reopen(wanted.open(true)?);
@@ -117,6 +120,7 @@ impl SharedFiles {
             return unshareable("other users may write it");
         }
         self.check_room(meta.len(), by)?;
+        check_disk(file, is_written)?;
         let path = std::fs::read_link(link_to(file)).unwrap_or_default();
         let is_watchable = is_written && is_watchable(&path.to_string_lossy());
         if let Some(other) = is_watchable.then(|| watchers::of_close(&path)).flatten() {
@@ -191,6 +195,14 @@ impl SharedFiles {
         };
         drop(state);
         by.host.tell_of_object(number, news);
+    }
+}
+
+/// Checks that every store into `file` would find room. Only at home does the very store get SIGBUS that finds none.
+fn check_disk(file: &File, is_written: bool) -> Result<(), Reason> {
+    match is_written && !has_room_for_holes(file, &file.metadata().map_err(Reason::failed)?) {
+        true => unshareable("its disk has no room for all of it"),
+        false => Ok(()),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
+use std::time::Instant;
 
 use sys::proc_text::{set_field, status_field};
 use sys::ptrace;
@@ -40,7 +41,7 @@ impl Tracer {
             .is_some_and(|tracee| tracee.pid == tid && tracee.thread.is_none())
         {
             self.tell(Event::Ending { pid: tid });
-            self.watch_parent_of_tasks(tid);
+            self.watch_parent(tid);
         }
         let leader = self.tracees.get_mut(&tid).and_then(|tracee| {
             tracee.exiting = Some(status);
@@ -51,12 +52,16 @@ impl Tracer {
         {
             return self.await_flush(&leader);
         }
-        self.let_exit(tid);
+        match status == libc::SIGKILL && self.process_of(tid) != tid {
+            true => self.let_exit_when_settled(tid, Instant::now()),
+            false => self.let_exit(tid),
+        }
         Ok(())
     }
 
     /// Resumes a thread at its end, unless the command would end with it.
     pub(super) fn let_exit(&mut self, tid: i32) {
+        self.disown_futexes(tid);
         let resumed = match (self.final_status(tid), &mut self.held) {
             // The leader is best: once it has ended, only its tracer could pass its end on.
             (_, Some(held)) if tid == self.command => std::mem::replace(&mut held.tid, tid),

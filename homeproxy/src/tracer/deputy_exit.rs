@@ -1,5 +1,7 @@
 //! The end of a body: its deputy ends in the same way.
 
+use std::sync::atomic::Ordering::SeqCst;
+
 use protocol::messages::calls::GONE;
 use reasons::Reason;
 use sys::ptrace;
@@ -28,14 +30,16 @@ impl Tracer {
         if self.show_peak(pid, wait_status) {
             return Ok(());
         }
-        self.watch_waits_for(pid);
+        self.watch_parent(pid);
         let Some(tracee) = self.tracees.get_mut(&pid) else {
             return Ok(());
         };
         let Some(thread) = tracee.thread.clone() else {
             return Ok(());
         };
-        let ending = if libc::WIFSIGNALED(wait_status) {
+        let ending = if thread.deputy.has_lost_store.load(SeqCst) {
+            Ending::Signal(libc::SIGBUS)
+        } else if libc::WIFSIGNALED(wait_status) {
             Ending::Signal(libc::WTERMSIG(wait_status))
         } else if wait_status == 0 && self.job.write_errors.is_untold(pid) {
             Ending::Code(write_errors::STATUS)

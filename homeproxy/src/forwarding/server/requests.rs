@@ -73,7 +73,9 @@ impl Server<'_> {
         }
         self.thread
             .take_if(|thread| thread.is_over.load(Ordering::SeqCst));
-        let Some(thread) = self.thread.clone() else {
+        let may_act =
+            |thread: &Arc<DeputyThread>| !thread.deputy.has_lost_store.load(Ordering::SeqCst);
+        let Some(thread) = self.thread.clone().filter(may_act) else {
             self.parts = Vec::new();
             // The thread has ended while this frame was in transit.
             return self.answer(frame, GONE, None);
@@ -238,10 +240,6 @@ impl Server<'_> {
             return self.answer(frame, GONE, Some(thread));
         };
         let (job, deputy) = (self.job, &thread.deputy);
-        let reads_number = || job.debuggers.reads_cpu_number(deputy.pid);
-        job.procfs
-            .cpus
-            .pin_ahead(deputy, &captured.image, reads_number);
         if job.takes_snapshots_on(self.host) && captured.image.departure != 0 {
             crate::recovery::keep_snapshot(&job.narrator, deputy, Stored::of_departure(&captured));
         }
