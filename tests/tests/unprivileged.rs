@@ -201,7 +201,9 @@ print(mapped[:].decode())",
         let running = Running::start(&of_user(case, "--clear-groups"), Way::Elsewhere);
         running.await_output("old");
         let pid = fs::read_to_string(directory.path().join("pid")).expect("the program's file");
-        fs::write(&data, "new").expect("our own file");
+        // Without O_TRUNC: natively, too, a mapping of the empty file would cause SIGBUS.
+        let file = fs::File::options().write(true).open(&data);
+        (file.and_then(|mut file| file.write_all(b"new"))).expect("our own file");
         let pid = Pid::from_raw(pid.parse().expect("a pid"));
         // Either fails if the program has ended.
         let _ = kill(pid, Signal::SIGUSR1);

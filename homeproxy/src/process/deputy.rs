@@ -144,6 +144,11 @@ pub(crate) struct DeputyThread {
 }
 
 impl Deputy {
+    /// Whether its body will not run again, or its calls are not executed any more.
+    pub(crate) fn is_ending(&self) -> bool {
+        self.is_body_over.load(Ordering::SeqCst) || self.has_lost_store.load(Ordering::SeqCst)
+    }
+
     /// Returns the deputy of a `body` that is about to run on `host`. The other fields
     /// have the values of a process that has just been born there; other callers set them with
     /// `..Deputy::new(...)`.

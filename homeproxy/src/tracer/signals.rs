@@ -194,7 +194,10 @@ impl Tracer {
         }
         if signal == libc::SIGCONT || STOPPING.contains(&signal) {
             (thread.deputy.is_stop_over).store(signal == libc::SIGCONT, SeqCst);
-        } else if tracee.own_mask.is_none() && self.job.mapped.is_stale(pid) {
+        } else if tracee.own_mask.is_none()
+            && !thread.deputy.is_ending()
+            && self.job.mapped.is_stale(pid)
+        {
             // The signal may tell of the write. Blocked by the recall, it becomes pending again.
             self.recall_home(pid, Reason::MappedFileWritten, true);
             self.change_mask(tid)?;

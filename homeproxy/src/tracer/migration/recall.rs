@@ -29,6 +29,10 @@ impl Tracer {
 
     /// Recalls a process home. `binds`: it stays there for a while, or as long as it needs to.
     pub(in crate::tracer) fn recall_home(&mut self, pid: i32, reason: Reason, binds: bool) {
+        // A recall would defer the signal by which the deputy is to end.
+        if self.deputy(pid).is_some_and(|deputy| deputy.is_ending()) {
+            return;
+        }
         let to = None;
         let purpose = Purpose { reason, binds, to };
         let Some(recall) = self.processes.recall_mut(pid) else {
