@@ -137,6 +137,11 @@ impl Accounts {
         of.insert(child, account);
     }
 
+    /// Gives process `pid` an account for its children. The command has none until it leaves home.
+    pub(crate) fn open(&self, pid: i32) {
+        lock(&self.of).entry(pid).or_default();
+    }
+
     /// Takes in the image of a process that leaves home, with the time counted by home's kernel.
     pub(crate) fn departs(&self, image: &mut Image) {
         let mut of = lock(&self.of);

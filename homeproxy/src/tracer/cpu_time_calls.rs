@@ -88,6 +88,7 @@ impl Tracer {
         {
             return;
         }
+        accounts.open(parent);
         for tid in self.processes.threads_of(parent) {
             if waits_for_usage(tid) {
                 self.watch_running(tid);
