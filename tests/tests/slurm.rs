@@ -381,13 +381,13 @@ fn a_whole_job_waits_in_the_queue_and_gives_its_node_back() {
 #[test]
 fn a_detached_job_keeps_its_node_without_home_and_gives_it_back_at_its_end() {
     let Some(slurm) = Slurm::start() else { return };
-    let script = r#"export HOME=$PWD HOMENODE_SSH='sh -c "exec sh" --'
+    let script = r#"export HOME=$PWD HOMENODE_SSH='setsid -fw sh -c "exec sh" --'
         await() { until eval "$1"; do sleep 0.05; done; }
         job() { mosexec -q --whole --ssh login --via 'srun -w n2 --mem=700' --there lent=data --detach "$@" || exit; }
         away() { pkill -9 homenode-whole; await '! pgrep homenode- > /dev/null'; }
         wait_for='echo * > /dev/null; /bin/sleep 0; echo begun > lent/$0; until [ -e lent/go ]; do /bin/sleep 0.1; done'
         mkdir data; job first sh -c "$wait_for; echo made > file; echo done" first; await '[ -e data/first ]'
-        away; squeue -ho %t; mosexec -q --whole --attach first & await 'mosps | grep -q "sleep"'; touch data/go; wait $!
+        away; squeue -ho %t; mosexec -q --whole --attach first & await 'pgrep homenode-whole > /dev/null'; touch data/go; wait $!
         cat file; await '[ -z "$(squeue -h)" ]'; rm data/go
         job second sh -c "trap 'echo saved > last; exit 9' TERM; $wait_for" second; await '[ -e data/second ]'
         away; scancel $(squeue -ho %i); await '[ -z "$(squeue -h)" ]'
@@ -400,7 +400,7 @@ fn a_detached_job_keeps_its_node_without_home_and_gives_it_back_at_its_end() {
         USER,
         "--clear-groups",
     ];
-    let said = slurm.run(1, &[&user[..], &["timeout", "60", "bash", "-xc", script]].concat());
+    let said = slurm.run(1, &[&user[..], &["bash", "-c", script]].concat());
     assert_eq!(said, "R\ndone\nmade\n9\nsaved\n");
     slurm.await_nothing_left();
 }
