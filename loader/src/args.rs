@@ -128,11 +128,13 @@ pub(crate) struct Args {
     pub(crate) detach: Option<String>,
     /// With --whole: show the output of that job, bring its files, and end with its status; Ctrl-C leaves it running
     #[arg(long, value_name = "NAME", requires = "whole", value_parser = whole::check_name)]
-    #[arg(conflicts_with_all = NOT_FOR_DETACHED, conflicts_with_all = OF_START, help_heading = WHERE, hide_short_help = true)]
+    #[arg(conflicts_with_all = NOT_FOR_DETACHED, conflicts_with_all = OF_START)]
+    #[arg(help_heading = WHERE, hide_short_help = true)]
     pub(crate) attach: Option<String>,
     /// The same, after ending the job
     #[arg(long, value_name = "NAME", requires = "whole", value_parser = whole::check_name, conflicts_with = "attach")]
-    #[arg(conflicts_with_all = NOT_FOR_DETACHED, conflicts_with_all = OF_START, help_heading = WHERE, hide_short_help = true)]
+    #[arg(conflicts_with_all = NOT_FOR_DETACHED, conflicts_with_all = OF_START)]
+    #[arg(help_heading = WHERE, hide_short_help = true)]
     pub(crate) cancel: Option<String>,
     /// With --whole: run here if no host takes the job
     #[arg(long, requires = "whole", conflicts_with_all = ["confine", "fetch", "discard"])]

@@ -385,7 +385,8 @@ fn a_detached_job_keeps_its_node_without_home_and_gives_it_back_at_its_end() {
         await() { until eval "$1"; do sleep 0.05; done; }
         job() { mosexec -q --whole --ssh login --via 'srun -w n2 --mem=700' --there lent=data --detach "$@" || exit; }
         away() { pkill -9 homenode-whole; await '! pgrep homenode- > /dev/null'; }
-        wait_for='echo * > /dev/null; /bin/sleep 0; echo begun > lent/$0; until [ -e lent/go ]; do /bin/sleep 0.1; done'
+        wait_for='echo * > /dev/null; cat /proc/$$/exe $(grep -o "/.*libc.*" /proc/$$/maps) > /dev/null; /bin/sleep 0;
+            echo begun > lent/$0; until [ -e lent/go ]; do /bin/sleep 0.1; done'
         mkdir data; job first sh -c "$wait_for; echo made > file; echo done" first; await '[ -e data/first ]'
         away; squeue -ho %t; mosexec -q --whole --attach first & await 'pgrep homenode-whole > /dev/null'; touch data/go; wait $!
         cat file; await '[ -z "$(squeue -h)" ]'; rm data/go

@@ -102,7 +102,7 @@ pub fn serve() -> anyhow::Result<()> {
     shed_inheritance();
     let record = (detached
         .as_ref()
-        .map(|job| Record::open(&job.name).map(Arc::new)))
+        .map(|job| Record::at(&job.name).map(Arc::new)))
     .transpose()?;
     record.iter().for_each(|record| record.lock());
     let journal = Journal::new().context("make the journal")?;

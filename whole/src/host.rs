@@ -135,7 +135,8 @@ pub fn run(
     served
 }
 
-/// Serves a container, whose lanes `open` opens. Only that of a `detached` job that has yet to run gets them from relays.
+/// Serves a container, whose lanes `open` opens. Only that of a `detached` job that has yet to run gets them from
+/// relays.
 fn serve(
     setup: &RuntimeSetup,
     (closing, signals): (SigSet, SigSet),
@@ -153,6 +154,7 @@ fn serve(
         .context("raise the limit of open files")?;
     sys::thread::prefer_latency();
     let own = setup.detached.as_ref().filter(|job| job.address.is_none());
+    let queued = (detached.clone()).filter(|_| own.is_some_and(|job| job.is_queued));
     let door = own.map(Door::open).transpose()?;
     let (hello, (mut sender, mut receiver), visit) = match &door {
         Some(door) => {
@@ -185,7 +187,7 @@ fn serve(
     threads::spawn("closing", move || {
         while let Ok(signal) = signals.wait() {
             match closing.contains(signal) {
-                _ if outlives_home => detached::hear(&own, &of_keeper, signal),
+                _ if outlives_home => detached::hear(&own, &of_keeper, queued.as_deref(), signal),
                 true => own.home.send(&ToHome::Closing),
                 false => break,
             }

@@ -1,4 +1,5 @@
-//! What a replica takes home's files to be, for a deputy that has no record of it. Ids stay, so the job's open files do.
+//! What a replica takes home's files to be, for a deputy that has no record of it. Ids stay, so the job's open files
+//! do.
 
 use serde::{Deserialize, Serialize};
 

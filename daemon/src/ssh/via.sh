@@ -4,7 +4,8 @@
 # shellcheck shell=sh disable=SC2154
 export SLURM_UNBUFFEREDIO=1
 printf '\n%s via\n' "$key"
-# After a lost connection the job needs its allocation, to run on or to save its changes. srun would end at a closed pipe.
+# After a lost connection the job needs its allocation, to run on or to save its changes. srun would end at a closed
+# pipe.
 outlast() { cat || cat > /dev/null; }
 { sh -c 'echo $$; eval "exec $1 sh"' --via "$via" 2>&1 >&3 3>&- | outlast >&2 3>&-; } 3>&1 | {
     read -r waiting

@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 /// The sticky bit, which has no other meaning for a regular file. Unlike an extended attribute it works on NFS.
 const UNUSED: u32 = 0o1000;
 
-/// Marks a `checkpoint` whose processes are killed before they have run again. Without the mark a restart sets more aside.
+/// Marks a `checkpoint` whose processes are killed before they have run again. Without the mark a restart sets more
+/// aside.
 pub(super) fn mark_unused(checkpoint: &File) {
     let _ = checkpoint.set_permissions(Permissions::from_mode(0o600 | UNUSED));
 }

@@ -122,3 +122,15 @@ fn a_job_gets_all_of_its_programs_while_home_is_there() {
     );
     assert_collected(&site);
 }
+
+#[test]
+fn a_start_that_is_interrupted_at_its_second_login_leaves_nothing() {
+    let Some(site) = Site::of(1) else { return };
+    let script = r#"export XDG_STATE_HOME=$PWD/state
+        printf '#!/bin/sh\n[ -e first ] && touch second && exec sleep 999; touch first; exec ssh "$@"' > slow; chmod +x slow
+        set -m; HOMENODE_SSH=./slow mosexec --whole --ssh h2 --via env --detach train true &
+        until [ -e second ]; do sleep 0.02; done; kill -INT -$!; wait; mosps --detached | wc -l
+        mosexec -q --whole --ssh h2 --detach other true && mosexec --whole --attach other"#;
+    assert_eq!(site.sh(1, script), "1\n");
+    assert_collected(&site);
+}

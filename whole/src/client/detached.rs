@@ -183,9 +183,10 @@ pub fn detach(options: &Options, name: &str) -> anyhow::Result<i32> {
     let record = Record::reserve(name)?;
     let (job, waiting) = start_runtime(options, name).inspect_err(|_| record.remove())?;
     let own = options_for(&job, options)?;
-    let connected = record
-        .write(&job)
-        .and_then(|()| hosts::connect(&own, &spec));
+    record.unlock();
+    // The login may be interrupted, and then no record must stay.
+    let connected =
+        hosts::connect(&own, &spec).and_then(|deputy| record.write(&job).map(|()| deputy));
     let (deputy, _) = connected.inspect_err(|_| {
         record.remove();
         // It has ended, or does at this signal.
@@ -286,8 +287,8 @@ pub fn reconnect(name: &str, programs: PathBuf) -> anyhow::Result<()> {
     connect_again(&options_for(&record.job()?, &options)?, &record).map(drop)
 }
 
-/// Shows the output of a job from `offset` on, through its `deputy`. Returns the job's status. `None`: the deputy or its
-/// host is lost.
+/// Shows the output of a job from `offset` on, through its `deputy`. Returns the job's status. `None`: the deputy or
+/// its host is lost.
 fn follow(
     options: &Options,
     deputy: &UnixStream,

@@ -73,10 +73,19 @@ pub(super) fn end_if_forsaken(services: &Services) {
     }
 }
 
-/// Acts on a `signal` for the runtime.
-pub(super) fn hear(files: &Files, keeper: &Keeper, signal: Signal) {
+/// Acts on a `signal` for the runtime. A `queued` job gets SIGTERM from here: Slurm signals only the process that it
+/// has started.
+pub(super) fn hear(
+    files: &Files,
+    keeper: &Keeper,
+    queued: Option<&job::DetachedJob>,
+    signal: Signal,
+) {
     if signal == Signal::SIGTERM {
-        std::thread::sleep(TERMINATED_WITHIN);
+        match queued {
+            Some(job) => job.cancel(),
+            None => std::thread::sleep(TERMINATED_WITHIN),
+        }
         if lock(&files.state).replica.is_alone() || !files.ping(LOOK_EVERY) {
             keeper.lose_home();
         }

@@ -1,11 +1,11 @@
 //! Home's records of detached jobs. Each has a directory with the job's name, until `--attach` has reported its end.
 
 use std::fs::{self, File};
-use std::io::{ErrorKind, Write};
+use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::PathBuf;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use protocol::messages::supervisor_setup::Detached;
 use serde::{Deserialize, Serialize};
 
@@ -80,8 +80,15 @@ impl Record {
         Ok(all()?.join(name))
     }
 
-    /// Takes a `name` for a new job. It is free again if this is dropped before the job is [written](Self::write).
+    /// Takes a `name` for a new job. It is free again if this process ends before the job is [written](Self::write).
     pub(crate) fn reserve(name: &str) -> anyhow::Result<Record> {
+        // Starts that were interrupted have left empty directories.
+        for entry in fs::read_dir(all()?).into_iter().flatten().flatten() {
+            let unused = File::open(entry.path())
+                .ok()
+                .filter(|it| it.try_lock().is_ok());
+            let _ = unused.map(|_locked| fs::remove_dir(entry.path()));
+        }
         let path = Record::directory(name)?;
         let mut builder = fs::DirBuilder::new();
         let made = builder.recursive(true).mode(0o700).create(&path);
@@ -96,15 +103,19 @@ impl Record {
         Ok(record)
     }
 
-    pub(crate) fn open(name: &str) -> anyhow::Result<Record> {
+    /// Opens the record of a job that may be starting.
+    pub(crate) fn at(name: &str) -> anyhow::Result<Record> {
         let path = Record::directory(name)?;
-        match File::open(path.join(JOB)).and_then(|_| File::open(&path)) {
-            Ok(directory) => Ok(Record(directory)),
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                bail!("there is no detached job {name}: `mosps` lists those that you have")
-            }
-            Err(error) => Err(error).with_context(|| format!("open {}", path.display())),
-        }
+        (File::open(&path).map(Record)).with_context(|| format!("open {}", path.display()))
+    }
+
+    /// Opens the record of a job that has started.
+    pub(crate) fn open(name: &str) -> anyhow::Result<Record> {
+        ensure!(
+            Record::directory(name)?.join(JOB).try_exists()?,
+            "there is no detached job {name}: `mosps` lists those that you have"
+        );
+        Record::at(name)
     }
 
     /// The directory may have been removed, and its name given to another job.
@@ -116,15 +127,18 @@ impl Record {
         serde_json::from_slice(&fs::read(self.path(JOB))?).context("the job's record is damaged")
     }
 
-    /// Puts the record on the disk, and leaves its lock to the job's deputies.
+    /// Puts the record on the disk.
     pub(crate) fn write(&self, job: &DetachedJob) -> anyhow::Result<()> {
         let mut draft = tempfile::NamedTempFile::new_in(self.path(""))?;
         serde_json::to_writer_pretty(&mut draft, job)?;
         draft.persist(self.path(JOB))?.sync_all()?;
-        self.0.sync_all()?;
+        Ok(self.0.sync_all()?)
+    }
+
+    /// Leaves the lock of a [reserved](Self::reserve) record to the job's first deputy.
+    pub(crate) fn unlock(&self) {
         // A file system without locks has none to give up.
         let _ = self.0.unlock();
-        Ok(())
     }
 
     /// Waits until the last deputy and its guard have ended, and keeps the next one waiting in turn.

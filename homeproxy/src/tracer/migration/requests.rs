@@ -46,7 +46,8 @@ impl Tracer {
         }
     }
 
-    /// Returns the near host, if guest `pid` would have to [pause](super::pause) at home. A checkpoint needs it at home.
+    /// Returns the near host, if guest `pid` would have to [pause](super::pause) at home. A checkpoint needs it at
+    /// home.
     pub(in crate::tracer) fn home_for_clock(&self, pid: i32) -> Option<Destination> {
         let is_ahead = self.deputy(pid)?.clock.check().is_err() && self.curfew.is_none();
         let near = is_ahead.then(|| crate::launch::near_host(&self.job))?;
@@ -91,7 +92,8 @@ impl Tracer {
         let is_ahead = self.deputy(pid).is_some_and(|of| of.clock.check().is_err());
         self.recall_to(pid, Purpose::new(Reason::Asked, to));
         if let Some(recall) = self.processes.recall_mut(pid) {
-            // Memory that is copied ahead goes by way of home, where paged objects would be closed, and a clock set back.
+            // Memory that is copied ahead goes by way of home, where paged objects would be closed, and a clock set
+            // back.
             recall.can_wait = !self.job.mapped.shared.is_apart(pid) && !is_ahead;
         }
         Ok(())

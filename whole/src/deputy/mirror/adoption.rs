@@ -1,5 +1,5 @@
-//! Taking over the replica of a detached job from an earlier deputy. The record is made from the replica's inventory, and
-//! then compared with the files: what differs is home's change.
+//! Taking over the replica of a detached job from an earlier deputy. The record is made from the replica's inventory,
+//! and then compared with the files: what differs is home's change.
 
 use std::path::PathBuf;
 
@@ -55,8 +55,9 @@ fn is_unchanged(expected: &Expected, status: &Status) -> bool {
 }
 
 impl Mirror {
-    /// Takes over an `inventory`, whose salvage has been replayed and has `diverted` the files of these paths. The record
-    /// must be new. Returns the former and the present id of each mount, which the replica needs before any update.
+    /// Takes over an `inventory`, whose salvage has been replayed and has `diverted` the files of these paths. The
+    /// record must be new. Returns the former and the present id of each mount, which the replica needs before any
+    /// update.
     pub(crate) fn adopt(
         &mut self,
         inventory: Inventory,

@@ -1,5 +1,5 @@
-//! A detached job outlives a power cut at home, and its host forgets what home has confirmed. So home confirms only what is
-//! on its disk. The host would send an unfinished file again, so that need not be.
+//! A detached job outlives a power cut at home, and its host forgets what home has confirmed. So home confirms only
+//! what is on its disk. The host would send an unfinished file again, so that need not be.
 
 use foldhash::HashMap;
 use replica::{Kind, NodeId};

@@ -54,11 +54,13 @@ pub(in crate::host) struct Visit {
 
 pub(in crate::host) struct Door(mpsc::Receiver<Visit>);
 
+/// A control lane that waits for its log's lane.
+type Half = (Hello, Closer, (Sender, Receiver));
+
 struct Porter {
     secret: Secret,
     visits: mpsc::Sender<Visit>,
-    /// The control lane that waits for its log's lane.
-    half: Mutex<Option<(Hello, Closer, (Sender, Receiver))>>,
+    half: Mutex<Option<Half>>,
     /// The lanes of the last visit. A new one ends it: its home may have rebooted without a word.
     last: Mutex<Lanes>,
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use nix::poll::PollFlags;
+use nix::unistd::{AccessFlags, access};
 use protocol::messages::supervisor_setup::{Detached, RuntimeSetup};
 use sys::thread::lock;
 
@@ -78,9 +79,13 @@ impl DetachedJob {
         );
         let is_own = job.address.is_none();
         let name = format!("job-{}", job.id);
-        let mut places = Shelf::directories(setup)
-            .into_iter()
-            .map(|above| above.join(&name));
+        // A runtime that has become nobody is about to lose its capabilities, and access(2) ignores those.
+        let is_usable = |above: &PathBuf| {
+            let nearest = above.ancestors().find(|path| path.exists());
+            nearest.is_some_and(|path| access(path, AccessFlags::W_OK | AccessFlags::X_OK).is_ok())
+        };
+        let usable = Shelf::directories(setup).into_iter().filter(is_usable);
+        let mut places = usable.map(|above| above.join(&name));
         let directory = match is_own {
             true => (places.find_map(node::cache::private_directory))
                 .context("it cannot keep the job's output: make room in ~/.local/state there")?,
@@ -282,7 +287,8 @@ impl DetachedJob {
         })
     }
 
-    fn cancel(&self) {
+    /// Sends SIGTERM to the job, and has it killed unless it ends in time.
+    pub(super) fn cancel(&self) {
         let order = |signal| ToLeader::Signal {
             signal,
             is_for_group: true,

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use nix::sys::signal::SigSet;
@@ -18,8 +18,9 @@ use crate::shared::{interfaces, threads, wire};
 
 /// How long each address of the job's machine is tried.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(3);
-/// The pause before a runtime that is ending is tried again.
+/// The pause before a runtime that is ending is tried again, and for how long. Home waits 30 s for its lanes.
 const PAUSE: Duration = Duration::from_millis(100);
+const ENDS_WITHIN: Duration = Duration::from_secs(20);
 /// How long the last frames of the job's runtime may take when another direction has ended.
 const LAST_FRAMES_WITHIN: Duration = Duration::from_secs(2);
 
@@ -110,13 +111,15 @@ impl Relay {
             control.1.recv()?;
             Ok(Some(Relay([control, log])))
         };
+        let since = Instant::now();
         loop {
             match visit() {
                 // It is ending.
                 Err(error)
-                    if error
-                        .downcast_ref()
-                        .is_some_and(|error: &LaneError| !matches!(error, LaneError::Silent)) =>
+                    if since.elapsed() < ENDS_WITHIN
+                        && error.downcast_ref().is_some_and(|error: &LaneError| {
+                            !matches!(error, LaneError::Silent)
+                        }) =>
                 {
                     std::thread::sleep(PAUSE)
                 }

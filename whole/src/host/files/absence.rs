@@ -72,8 +72,8 @@ impl Files {
         self.resume(is_dispensable, Ok(()));
     }
 
-    /// Sends all changes that home may lack, and the inventory. Returns the entry that they reach. The `incomplete` files
-    /// are dated back, and home has emptied the `temporary` directories if there are any.
+    /// Sends all changes that home may lack, and the inventory. Returns the entry that they reach. The `incomplete`
+    /// files are dated back, and home has emptied the `temporary` directories if there are any.
     pub(crate) fn hand_over(
         &self,
         to: &mut Handing<'_>,

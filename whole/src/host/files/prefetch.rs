@@ -32,7 +32,8 @@ pub(crate) enum Hint {
     Likely(NodeId, Vec<Range<u64>>),
     /// Home has answered the predictor's request for a listing.
     Listed(NodeId),
-    /// A detached job has this file open or mapped. It gets all of a program or library, so that it can do without home.
+    /// A detached job has this file open or mapped. It gets all of a program or library, so that it can do without
+    /// home.
     Open(NodeId),
 }
 
