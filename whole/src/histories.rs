@@ -70,8 +70,9 @@ fn assert_same(one: &Tree, other: &Tree, history: &[String]) {
     );
 }
 
-/// Directories that home has renamed within renamed ones, also above a second name of a file, and a rename that fails.
-const ONCE_FAILING: [u64; 3] = [1351, 1474, 1041];
+/// Directories that home has renamed within renamed ones, also above a second name of a file, a rename that fails, and
+/// a file that home has emptied beside a job's append.
+const ONCE_FAILING: [u64; 4] = [1351, 1474, 1041, 656];
 
 fn seeds(count: u64) -> impl Iterator<Item = (SmallRng, Vec<String>)> {
     let count = std::env::var("HISTORIES").map_or(count, |count| count.parse().unwrap());

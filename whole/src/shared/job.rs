@@ -38,7 +38,7 @@ pub enum Work {
     Keeper,
     /// It starts its command as the container's detached job, and ends when that has been executed.
     Detach,
-    /// It writes that job's [output](crate::shared::output) from this `offset` on, and ends as that job does.
+    /// It writes that job's output from this `offset` on, and ends as that job does.
     Attach { offset: u64, cancels: bool },
     /// It removes that output.
     Forget,

@@ -125,7 +125,7 @@ pub struct Welcome {
 /// The first messages of a detached job's container for each deputy.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Handover {
-    /// A part of a file of [saved changes](crate::shared::saved), at this offset.
+    /// A part of a file of saved changes, at this offset.
     Bytes(u64, ByteBuf),
     /// That file is complete, and the inventory begins with this root. No id of home is higher than the second.
     Root(Expected, NodeId),

@@ -23,6 +23,12 @@ fn is_beginning(
 ) -> io::Result<bool> {
     let (file, mut checked) = (File::open(path)?, 0);
     let size = file.metadata()?.len();
+    // Somebody has cut off what only home had, and writing the rest would fill that with zeros.
+    let is_cut =
+        |(by, range): &(Origin, std::ops::Range<u64>)| *by == Origin::Home && range.end > size;
+    if outcome.parts.iter().any(is_cut) {
+        return Ok(false);
+    }
     for (start, bytes) in written_pieces(outcome).take_while(|(start, _)| *start < size) {
         let mut both = [0, 1].map(|_| vec![0; bytes.min((size - start) as usize)]);
         file.read_exact_at(&mut both[0], start)?;
