@@ -226,7 +226,7 @@ pub fn detach(options: &Options, name: &str) -> anyhow::Result<i32> {
 }
 
 fn standard_error() -> Option<OwnedFd> {
-    std::io::stderr().as_fd().try_clone_to_owned().ok()
+    report::standard_error().ok().map(Into::into)
 }
 
 /// Connects to the job's deputy, or starts one.

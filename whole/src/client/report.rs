@@ -20,7 +20,7 @@ use crate::shared::workers::WIDENED;
 /// A wait is worth a remark if it has taken more than this part of the job's time.
 const REMARKED_PART: u32 = 5;
 
-fn standard_error() -> std::io::Result<File> {
+pub(super) fn standard_error() -> std::io::Result<File> {
     std::io::stderr()
         .as_fd()
         .try_clone_to_owned()

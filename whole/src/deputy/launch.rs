@@ -15,15 +15,14 @@ use node::api::daemon::Client;
 use node::api::job::shown;
 use node::api::job_daemon::{self, Held};
 use node::api::lanes::Taker;
-use node::api::server::{Serving, serve_each};
+use node::api::server::serve_each;
 use node::{listen, supervisor_process};
 use protocol::messages::supervisor_setup::{Borrowed, ByDaemon, Detached, RuntimeSetup};
 use protocol::transport::key_bytes::{random_bytes, to_hex};
 use protocol::{Closer, Kind, Lane, LaneError, LastingLanes, Receiver, Secret, Sender};
-use sys::thread::SMALL_STACK_BYTES;
 
 use super::{Setup, Way};
-use crate::shared::runtimes::{self, Starting};
+use crate::shared::runtimes::{self, GREETINGS, Starting};
 use crate::shared::{threads, wire};
 
 /// How long a runtime on this machine may take to save its changes.
@@ -34,13 +33,6 @@ const START_WITHIN: Duration = Duration::from_secs(30);
 pub(super) const WORDS_WITHIN: Duration = Duration::from_secs(2);
 /// The control lane, and that of the log.
 const LANES: usize = 2;
-/// Any machine may try to connect. Only the runtime knows the secret.
-const GREETINGS: Serving = Serving {
-    name: "lane",
-    stack_bytes: SMALL_STACK_BYTES,
-    at_once: 64,
-    of_one_address: 16,
-};
 
 pub(super) struct Launched {
     pub(super) control: (Sender, Receiver),

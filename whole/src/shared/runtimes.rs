@@ -1,4 +1,4 @@
-//! Having a runtime started on a host.
+//! Having a runtime started on a host, and taking lanes.
 
 use std::io::Read;
 use std::net::SocketAddr;
@@ -9,12 +9,21 @@ use std::time::Duration;
 use anyhow::Context;
 use node::api::daemon::{Client, Reply, Request};
 use node::api::job::HOME_NODE;
+use node::api::server::Serving;
 use node::supervisor_process;
 use protocol::Secret;
 use protocol::messages::supervisor_setup::RuntimeSetup;
 
 use crate::shared::setup::Way;
 use crate::shared::wire;
+
+/// The limits for the connections of lanes. Any machine may try to connect, but only the peer knows the secret.
+pub(crate) const GREETINGS: Serving = Serving {
+    name: "lane",
+    stack_bytes: sys::thread::SMALL_STACK_BYTES,
+    at_once: 64,
+    of_one_address: 16,
+};
 
 /// A runtime that is starting.
 pub(crate) struct Starting {

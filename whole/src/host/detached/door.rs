@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use nix::sys::signal::SigSet;
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use node::api::server::{Serving, serve_each};
+use node::api::server::serve_each;
 use protocol::messages::supervisor_setup::{Detached, JobAddress};
 use protocol::{Closer, Kind, Lane, LaneError, Receiver, Secret, Sender};
 use serde::{Deserialize, Serialize};
-use sys::thread::{SMALL_STACK_BYTES, lock};
+use sys::thread::lock;
 
+use crate::shared::runtimes::GREETINGS;
 use crate::shared::{interfaces, threads, wire};
 
 /// How long the first relay is waited for. Its login may ask the user for a password.
@@ -21,12 +22,6 @@ const FIRST_WITHIN: Duration = Duration::from_mins(10);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Most addresses that a relay tries.
 const IPS_MAX: usize = 8;
-const GREETINGS: Serving = Serving {
-    name: "visit",
-    stack_bytes: SMALL_STACK_BYTES,
-    at_once: 64,
-    of_one_address: 16,
-};
 
 /// The first frame of both lanes of a relay.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -161,13 +161,7 @@ impl Network {
         for (inode, bound) in &lock(&self.table).twins.bound {
             let (twin, kind) = (Twin::Bound(*inode), bound.binding.kind);
             if let Endpoint::File(node) = bound.binding.at {
-                let after = lock(&self.files.state).replica.creation_entry(node);
-                self.tell(Notice::ListenAtFile {
-                    twin,
-                    kind,
-                    node,
-                    after,
-                });
+                self.announce_listener(twin, kind, node);
                 continue;
             }
             let listen = bound.is_listening.then_some(Question::Listen(twin));

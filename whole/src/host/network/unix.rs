@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use replica::NodeId;
 use rustix::fs::FileType;
 use socket2::{Domain, SockAddr, Socket, Type};
 use sys::thread::lock;
@@ -161,6 +162,12 @@ impl Network {
             is_named: false,
         };
         self.change(|table| table.twins.add(socket, bound))?;
+        self.announce_listener(twin, kind, node);
+        Ok(Verdict::Done)
+    }
+
+    /// Has home listen at the file `node`, as soon as it has that file.
+    pub(super) fn announce_listener(&self, twin: Twin, kind: Kind, node: NodeId) {
         let after = lock(&self.files.state).replica.creation_entry(node);
         self.tell(Notice::ListenAtFile {
             twin,
@@ -168,7 +175,6 @@ impl Network {
             node,
             after,
         });
-        Ok(Verdict::Done)
     }
 
     /// Connects to the job's listener that has this twin.
