@@ -154,7 +154,7 @@ fn only_a_program_that_reads_its_number_leaves_the_higher_cpus_unused() {
     // The test asks the host's kernel: the program would be told home's CPUs.
     let allowed = r#"
 allowed() {
-    rm -f go; mosexec --on n2 --lock "$@" > out & awaits go
+    rm -f go out; mosexec --on n2 --lock "$@" > out & awaits go
     for body in $(grep -l '^NSpid:.*\s[0-9]*\s'$!'$' /proc/[0-9]*/status 2> /dev/null); do
         sed -n 's/^Cpus_allowed_list:\s//p' $body
     done; : > go; wait $!
