@@ -152,6 +152,10 @@ fn serve(
     sys::privileges::drop_all().context("drop the capabilities")?;
     limits::raise(0, limits::RLIMIT_NOFILE, limits::UNLIMITED)
         .context("raise the limit of open files")?;
+    // A write beyond the login's limit of file size fails as one to a full disk does.
+    sys::signal_sets::ignore(
+        sys::signal_sets::of(libc::SIGPIPE) | sys::signal_sets::of(libc::SIGXFSZ),
+    );
     sys::thread::prefer_latency();
     let own = setup.detached.as_ref().filter(|job| job.address.is_none());
     let queued = (detached.clone()).filter(|_| own.is_some_and(|job| job.is_queued));

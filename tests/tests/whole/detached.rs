@@ -152,3 +152,41 @@ fn a_job_that_ends_within_a_handover_is_collected_all_the_same() {
     );
     assert_eq!(said, "0\ndone\nmade\nmore\n");
 }
+
+/// Starts a job that is paused before each of its two outputs. `room BYTES` limits the files of its runtime.
+const WITHOUT_ROOM: &str = r#"$W -q --detach train bash -c 'kill -STOP $$; echo first; kill -STOP $$; printf "%s\n" {1..9000}; exit 3'
+paused; inner=$(pgrep -r T .); runtime=$(pgrep -o homenode-runtim)
+room() { prlimit --fsize=$1: --pid $runtime; }; room 0
+check() { echo $1; { echo first; seq 9000; } | cmp - out; }
+"#;
+
+#[test]
+fn all_output_is_shown_although_the_disk_of_the_host_stays_full() {
+    let said = output(&format!(
+        r#"{WITHOUT_ROOM} $A train -q > out 2> said & step; await 'grep -qs "waits for room" said'; step
+        wait $!; check $?"#
+    ));
+    assert_eq!(said, "3\n");
+}
+
+#[test]
+fn without_home_the_last_output_waits_for_room() {
+    let said = output(&format!(
+        r#"{WITHOUT_ROOM} away; step; step; await '! kill -0 $inner 2> /dev/null'; sleep 1; room unlimited
+        {NOTHING_LEFT}; $A train -q > out 2> /dev/null; check $?"#
+    ));
+    assert_eq!(said, "3\n");
+}
+
+/// The first start is stopped between making its record's directory and locking that.
+#[test]
+fn two_starts_at_once_both_succeed() {
+    let said = output(
+        r#"record=$HOME/.local/state/homenode/detached/one
+        strace -qq -o /dev/null -P $record -e inject=openat:signal=STOP:when=1 $W -q --detach one echo 1 & first=$!
+        await 'test -d $record'; $W -q --detach two echo 2 & second=$!
+        await "grep -q -- '->' /proc/locks || ! kill -0 $second 2> /dev/null"
+        while kill -0 $first 2> /dev/null; do pkill -CONT mosexec; sleep 0.1; done; wait; $A one -q; $A two -q"#,
+    );
+    assert_eq!(said, "1\n2\n");
+}

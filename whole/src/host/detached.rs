@@ -4,6 +4,7 @@
 pub(super) mod door;
 pub(super) mod job;
 pub(super) mod relay;
+mod transcript;
 
 use std::sync::{Arc, mpsc};
 use std::time::Duration;

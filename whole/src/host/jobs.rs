@@ -116,9 +116,12 @@ impl Jobs {
         orders: mpsc::Sender<Order>,
     ) -> io::Result<Jobs> {
         let (init, keeper) = (container.socket.try_clone()?, Arc::clone(&services.keeper));
+        let detached = services.detached.clone();
         threads::spawn("from-init", move || {
             // Sending fails only while this process ends.
             while let Ok((FromInit::Empty(job), _)) = local::receive(&init) {
+                // Home ends an idle container.
+                detached.iter().for_each(|job| job.await_record());
                 let _ = orders.send(Order::Empty(job));
             }
             keeper.note_end();
@@ -379,7 +382,7 @@ impl Jobs {
         let mut detached = None;
         if spec.work == Work::Detach {
             let own = detached.insert(self.detached()?);
-            of_job = own.begin(&mut spec, &self.files.home)?;
+            of_job = own.begin(&mut spec)?;
         }
         let (services, costs) = (Arc::clone(&self.services), self.files.costs());
         local::send(
@@ -409,9 +412,11 @@ impl Jobs {
             (services.files).with(|state| state.jobs = state.jobs.saturating_sub(1));
             services.files.upload_due.notify_one();
             if let Some(detached) = detached {
-                detached.finish(report.0.as_ref().map_or(FAILED << 8, |exit| exit.status));
+                let status = report.0.as_ref().map_or(FAILED << 8, |exit| exit.status);
+                detached.finish(status);
                 services.conclude();
                 detached::report_end(&services);
+                detached.persevere(|| services.keeper.is_killing());
                 detached::end_if_forsaken(&services);
             }
             tell(report);

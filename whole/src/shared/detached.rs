@@ -82,16 +82,22 @@ impl Record {
 
     /// Takes a `name` for a new job. It is free again if this process ends before the job is [written](Self::write).
     pub(crate) fn reserve(name: &str) -> anyhow::Result<Record> {
+        let mut builder = fs::DirBuilder::new();
+        builder.recursive(true).mode(0o700);
+        let all = all()?;
+        let turn = (builder.create(&all).and_then(|()| File::open(&all)))
+            .with_context(|| format!("make {}", all.display()))?;
+        // Another start's directory is empty and not locked for a moment. Some file systems have no locks.
+        let _ = turn.lock();
         // Starts that were interrupted have left empty directories.
-        for entry in fs::read_dir(all()?).into_iter().flatten().flatten() {
+        for entry in fs::read_dir(all).into_iter().flatten().flatten() {
             let unused = File::open(entry.path())
                 .ok()
                 .filter(|it| it.try_lock().is_ok());
             let _ = unused.map(|_locked| fs::remove_dir(entry.path()));
         }
         let path = Record::directory(name)?;
-        let mut builder = fs::DirBuilder::new();
-        let made = builder.recursive(true).mode(0o700).create(&path);
+        let made = builder.create(&path);
         let record = (made.and_then(|()| File::open(&path)).map(Record))
             .with_context(|| format!("make {}", path.display()))?;
         let is_starting = matches!(record.0.try_lock(), Err(fs::TryLockError::WouldBlock));

@@ -4,11 +4,10 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::sync::{Arc, Condvar, Mutex};
-use std::time::Duration;
+use std::sync::{Arc, Condvar, Mutex, OnceLock};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use nix::poll::PollFlags;
@@ -16,11 +15,11 @@ use nix::unistd::{AccessFlags, access};
 use protocol::messages::supervisor_setup::{Detached, RuntimeSetup};
 use sys::thread::lock;
 
+use super::transcript::Transcript;
+use crate::host::files::saver::RETRY_FOR;
 use crate::shared::console::{Console, ToLeader};
 use crate::shared::job::{Channel, Exit, Inherited, Source, Spec, Work};
-use crate::shared::outbox::Outbox;
 use crate::shared::saved::Shelf;
-use crate::shared::wire::ToHome;
 use crate::shared::{output, stream, threads};
 
 /// The files in its directory. The second has the status of waitpid(2) in decimal.
@@ -35,18 +34,18 @@ pub(in crate::host) struct DetachedJob {
     directory: PathBuf,
     /// Whether this runtime is to run it. Otherwise an earlier one has.
     is_own: bool,
+    /// Set when the job begins, or is found to have ended.
+    transcript: OnceLock<Transcript>,
     state: Mutex<State>,
     changed: Condvar,
 }
 
 #[derive(Default)]
 struct State {
-    /// Set while its first process runs.
+    /// Set from its start until its end is on the disk.
     running: Option<Running>,
     temporary: Vec<PathBuf>,
-    /// The bytes of its output.
-    bytes: u64,
-    /// Its status, and those bytes at its end.
+    /// Its status, and the length of its transcript at its end.
     end: Option<(i32, u64)>,
 }
 
@@ -54,17 +53,14 @@ struct Running {
     /// The leader kills the job when this is closed.
     console: Option<Console>,
     pipes: Vec<Arc<Pipe>>,
-    /// Whether its first process has ended, and its last output is being kept.
-    is_ending: bool,
 }
 
 /// One stream of output.
 struct Pipe {
     descriptor: u8,
     file: File,
-    /// Locked from a read until its bytes are kept.
-    kept: Arc<Mutex<File>>,
-    home: Arc<Outbox<ToHome>>,
+    /// Held from a read until its bytes are in the transcript.
+    reader: Mutex<()>,
 }
 
 impl DetachedJob {
@@ -96,6 +92,7 @@ impl DetachedJob {
         Ok(DetachedJob {
             directory,
             is_own,
+            transcript: OnceLock::new(),
             state: Mutex::default(),
             changed: Condvar::new(),
         })
@@ -124,12 +121,9 @@ impl DetachedJob {
 
     /// Takes in what the job's runtime has left at its end.
     pub(in crate::host) fn read_end(&self) {
-        let bytes = fs::metadata(self.directory.join(OUTPUT)).map_or(0, |meta| meta.len());
-        let mut state = lock(&self.state);
-        (state.bytes, state.end) = (
-            bytes,
-            Some((self.recorded_status().unwrap_or(libc::SIGKILL), bytes)),
-        );
+        let found = File::open(self.directory.join(OUTPUT)).and_then(Transcript::new);
+        let bytes = found.map_or(0, |found| self.transcript.get_or_init(|| found).len());
+        lock(&self.state).end = Some((self.recorded_status().unwrap_or(libc::SIGKILL), bytes));
     }
 
     /// Whether its runtime has ended without a word.
@@ -137,8 +131,15 @@ impl DetachedJob {
         !self.is_own && !self.has_recorded_end()
     }
 
+    /// Whether it needs its container: it runs, or only this runtime knows its end.
     pub(super) fn is_running(&self) -> bool {
         lock(&self.state).running.is_some()
+    }
+
+    /// Returns when it is no longer [running](Self::is_running).
+    pub(in crate::host) fn await_record(&self) {
+        let is_recorded = |state: &State| state.running.is_none();
+        drop(threads::wait(&self.changed, &self.state, is_recorded));
     }
 
     pub(super) fn status(&self) -> Option<i32> {
@@ -154,28 +155,27 @@ impl DetachedJob {
     pub(in crate::host) fn begin(
         self: &Arc<Self>,
         spec: &mut Spec,
-        home: &Arc<Outbox<ToHome>>,
     ) -> anyhow::Result<Vec<OwnedFd>> {
         ensure!(
             self.is_own,
             "the runtime for the job has ended, or refuses connections from this machine"
         );
-        let kept = File::create_new(self.directory.join(OUTPUT))
+        let transcript = (File::create_new(self.directory.join(OUTPUT)).and_then(Transcript::new))
             .context("make the file for the job's output")?;
-        let (kept, (console, of_leader)) = (Arc::new(Mutex::new(kept)), UnixStream::pair()?);
+        self.transcript.get_or_init(|| transcript);
+        let (console, of_leader) = UnixStream::pair()?;
         let (mut of_job, mut pipes) = (vec![of_leader.into()], Vec::new());
         for descriptor in [1, 2] {
             let (file, theirs) = stream::ends(Channel::Log)?;
-            let (kept, home) = (Arc::clone(&kept), Arc::clone(home));
             let pipe = Arc::new(Pipe {
                 descriptor,
                 file,
-                kept,
-                home,
+                reader: Mutex::default(),
             });
             let (job, own) = (Arc::clone(self), Arc::clone(&pipe));
             threads::spawn("output", move || {
-                while job.keep(&own).is_some() {
+                while job.read(&own).is_some() {
+                    job.await_room();
                     threads::poll([Some((own.file.as_fd(), PollFlags::POLLIN))], None);
                 }
             })?;
@@ -191,70 +191,88 @@ impl DetachedJob {
         state.running = Some(Running {
             console: Some(Console::new(console)?),
             pipes,
-            is_ending: false,
         });
         Ok(of_job)
     }
 
-    /// Reads a `pipe` once, and keeps that. Returns the bytes. `None`: it has ended.
-    fn keep(&self, pipe: &Pipe) -> Option<usize> {
-        let (kept, mut room) = (lock(&pipe.kept), [0; output::BYTES_MAX]);
-        let bytes = match (&pipe.file).read(&mut room) {
-            Ok(bytes @ 1..) => bytes,
+    fn push(&self, descriptor: u8, bytes: &[u8]) {
+        self.transcript.wait().push(descriptor, bytes);
+        // A reader is either before its look at the transcript, or waits.
+        drop(lock(&self.state));
+        self.changed.notify_all();
+    }
+
+    /// Reads a `pipe` once into the transcript. Returns the bytes. `None`: it has ended.
+    fn read(&self, pipe: &Pipe) -> Option<usize> {
+        let (_reader, mut room) = (lock(&pipe.reader), [0; output::BYTES_MAX]);
+        match (&pipe.file).read(&mut room) {
+            Ok(bytes @ 1..) => {
+                self.push(pipe.descriptor, &room[..bytes]);
+                Some(bytes)
+            }
             Err(error)
                 if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
             {
-                return Some(0);
+                Some(0)
             }
-            _ => return None,
+            _ => None,
+        }
+    }
+
+    /// Returns when the transcript is in its file. The job waits meanwhile, as soon as its pipe is full.
+    fn await_room(&self) {
+        let transcript = self.transcript.wait();
+        let Err(error) = transcript.flush() else {
+            return;
         };
-        let (record, at) = (
-            output::record(pipe.descriptor, &room[..bytes]),
-            lock(&self.state).bytes,
+        let notice = format!(
+            "mosexec: the job's output cannot be kept in {} on its host ({error}): further output waits for room\n",
+            self.directory.display()
         );
-        let mut has_complained = false;
-        while let Err(error) = kept.write_all_at(&record, at) {
-            if !std::mem::replace(&mut has_complained, true) {
-                pipe.home.send(&ToHome::Problems(vec![format!(
-                    "the job has had to wait, since its output cannot be kept in {} there: {error}",
-                    self.directory.display()
-                )]));
-            }
-            if lock(&self.state)
-                .running
-                .as_ref()
-                .is_none_or(|it| it.is_ending)
-            {
-                return None;
-            }
+        self.push(2, notice.as_bytes());
+        while transcript.flush().is_err() {
             std::thread::sleep(LOOK_EVERY);
         }
-        lock(&self.state).bytes += record.len() as u64;
-        self.changed.notify_all();
-        Some(bytes)
     }
 
     /// Records that the job's first process has ended with this `status`, behind all that it has written.
     pub(in crate::host) fn finish(&self, status: i32) {
-        let pipes = lock(&self.state).running.as_mut().map(|running| {
-            running.is_ending = true;
-            running.pipes.clone()
-        });
+        let pipes = (lock(&self.state).running.as_ref()).map(|running| running.pipes.clone());
         for pipe in pipes.unwrap_or_default() {
             let mut left = sys::room::unread(&pipe.file).unwrap_or(0);
-            while let Some(bytes @ 1..) = self.keep(&pipe).filter(|_| left > 0) {
+            while let Some(bytes @ 1..) = self.read(&pipe).filter(|_| left > 0) {
                 left = left.saturating_sub(bytes);
             }
         }
-        // On a full disk only this runtime can tell the status.
-        let _ = File::open(self.directory.join(OUTPUT)).and_then(|file| file.sync_all());
-        let _ = File::create(self.directory.join(STATUS)).and_then(|mut file| {
-            file.write_all(status.to_string().as_bytes())
-                .and_then(|()| file.sync_all())
-        });
+        let is_recorded = self.record_end(status).is_ok();
         let mut state = lock(&self.state);
-        (state.running, state.end) = (None, Some((status, state.bytes)));
+        state.end = Some((status, self.transcript.wait().len()));
+        state.running.take_if(|_| is_recorded);
         self.changed.notify_all();
+    }
+
+    /// A status on the disk says that the output is complete.
+    fn record_end(&self, status: i32) -> io::Result<()> {
+        self.transcript.wait().sync()?;
+        let mut file = File::create(self.directory.join(STATUS))?;
+        file.write_all(status.to_string().as_bytes())?;
+        file.sync_all()
+    }
+
+    /// Waits until the disk has room for the end of a finished job, unless the job is collected, or the container
+    /// `is_ending`.
+    pub(in crate::host) fn persevere(&self, is_ending: impl Fn() -> bool) {
+        let since = Instant::now();
+        while self.is_running() {
+            std::thread::sleep(LOOK_EVERY);
+            let is_vain = is_ending() || since.elapsed() > RETRY_FOR;
+            // Under this lock no file is made in a directory that is being removed.
+            let mut state = lock(&self.state);
+            let status = state.end.map(|(status, _)| status);
+            (state.running)
+                .take_if(|_| status.is_some_and(|it| self.record_end(it).is_ok()) || is_vain);
+            self.changed.notify_all();
+        }
     }
 
     /// Does the `work` of a job that has no process, and has these `streams`.
@@ -264,6 +282,11 @@ impl DetachedJob {
         streams: Vec<OwnedFd>,
     ) -> anyhow::Result<Exit> {
         let Work::Attach { offset, cancels } = work else {
+            let mut state = lock(&self.state);
+            let has_ended = state.end.is_some();
+            state.running.take_if(|_| has_ended);
+            drop(state);
+            self.changed.notify_all();
             return match fs::remove_dir_all(&self.directory) {
                 Err(error) if error.kind() != ErrorKind::NotFound => {
                     Err(error).context("remove the job's output")
@@ -302,7 +325,7 @@ impl DetachedJob {
                 .into_iter()
                 .for_each(|signal| console.send(&order(signal)));
         }
-        let has_ended = |state: &State| state.running.is_none();
+        let has_ended = |state: &State| state.running.is_none() || state.end.is_some();
         let mut state =
             threads::wait_within(&self.changed, &self.state, CANCELLED_WITHIN, has_ended);
         state
@@ -313,12 +336,14 @@ impl DetachedJob {
 
     /// Copies the output from `offset` on to `out`, for as long as mosexec has its `console`. Returns the job's status.
     fn follow(&self, mut offset: u64, console: &OwnedFd, mut out: File) -> io::Result<i32> {
-        let mut room = vec![0; output::BYTES_MAX];
-        let file = File::open(self.directory.join(OUTPUT))?;
+        let transcript = self.transcript.get().ok_or(ErrorKind::NotFound)?;
         loop {
-            let has_news = |state: &State| state.bytes > offset || state.end.is_some();
+            let has_news = |state: &State| transcript.len() > offset || state.end.is_some();
             let state = threads::wait_within(&self.changed, &self.state, LOOK_EVERY, has_news);
-            let (end, bytes) = (state.end, state.end.map_or(state.bytes, |(_, bytes)| bytes));
+            let (end, bytes) = (
+                state.end,
+                state.end.map_or(transcript.len(), |(_, bytes)| bytes),
+            );
             drop(state);
             if let Some((status, _)) = end.filter(|_| offset >= bytes) {
                 return Ok(status);
@@ -330,10 +355,8 @@ impl DetachedJob {
             if !has_gone.is_empty() {
                 return Err(ErrorKind::BrokenPipe.into());
             }
-            let part =
-                &mut room[..bytes.saturating_sub(offset).min(output::BYTES_MAX as u64) as usize];
-            file.read_exact_at(part, offset)?;
-            out.write_all(part)?;
+            let part = transcript.read(offset, bytes.max(offset))?;
+            out.write_all(&part)?;
             offset += part.len() as u64;
         }
     }

@@ -23,7 +23,7 @@ use crate::shared::wire::ToHome;
 const SAVED_AFTER: Duration = Duration::from_secs(5);
 /// How often a container that has ended tries to save its changes again, and for how long.
 const RETRY_EVERY: Duration = Duration::from_secs(2);
-const RETRY_FOR: Duration = Duration::from_hours(24);
+pub(in crate::host) const RETRY_FOR: Duration = Duration::from_hours(24);
 /// Most commands that saved changes name, and the characters of each.
 const COMMANDS_MAX: usize = 3;
 const COMMAND_CHARACTERS_MAX: usize = 100;
