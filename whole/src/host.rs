@@ -15,6 +15,7 @@ mod processes;
 mod questions;
 mod siblings;
 
+use std::cell::Cell;
 use std::sync::{Arc, OnceLock, mpsc};
 
 use anyhow::{Context, bail, ensure};
@@ -105,7 +106,7 @@ impl Services {
 pub fn run(
     setup: &RuntimeSetup,
     closing: SigSet,
-    connect: impl Fn() -> Result<Lane, LaneError>,
+    connect: impl Fn() -> Result<Lane, LaneError> + Sync,
 ) -> anyhow::Result<()> {
     ensure!(
         setup.whole == Some(wire::VERSION),
@@ -113,7 +114,17 @@ pub fn run(
     );
     let signals = closing | Signal::try_from(HOME_IS_GONE)?;
     signals.thread_block().context("block signals")?;
-    let open = |purpose| open_lane(setup, &connect, purpose).context("connect to home");
+    // Home takes the control lane first.
+    let ahead = Cell::new(None);
+    let open = |purpose| {
+        let lane = ahead.take().map(Ok).unwrap_or_else(|| {
+            connect_both(&connect).map(|(control, log)| {
+                ahead.set(Some(log));
+                control
+            })
+        });
+        (lane.and_then(|lane| Ok(open_lane(setup, lane, purpose)?))).context("connect to home")
+    };
     let Some(job) = &setup.detached else {
         return serve(setup, (closing, signals), open, None);
     };
@@ -301,12 +312,25 @@ fn cores() -> u32 {
     node::resources::cpus::workers()
 }
 
+/// Opens the control lane and that of the log, at once.
+fn connect_both(
+    connect: &(impl Fn() -> Result<Lane, LaneError> + Sync),
+) -> anyhow::Result<(Lane, Lane)> {
+    std::thread::scope(|scope| {
+        let log = std::thread::Builder::new().spawn_scoped(scope, connect)?;
+        let control = connect()?;
+        Ok((control, log.join().or(Err(LaneError::Closed))??))
+    })
+}
+
+/// Tells home the `purpose` of a `lane`.
 fn open_lane(
     setup: &RuntimeSetup,
-    connect: impl Fn() -> Result<Lane, LaneError>,
+    lane: Lane,
     purpose: u64,
 ) -> Result<(Sender, Receiver), LaneError> {
-    let (mut sender, receiver) = connect()?.split()?;
+    let (mut sender, receiver) = lane.split()?;
+    sender.pack_as_stream();
     match setup.hosting.as_ref().map(|hosting| hosting.tunnel) {
         Some(Some(tunnel)) => sender.mind_tunnel(tunnel.round_trip),
         Some(None) => {}

@@ -77,7 +77,7 @@ pub fn decode(input: &[u8]) {
 /// A record that has been decrypted.
 fn record(bytes: &[u8]) {
     if let Ok((_, payload)) = frame::parse(bytes) {
-        drop(compression::unpack(payload, &mut Vec::new()));
+        drop(compression::Unpacker::default().unpack(payload, &mut Vec::new()));
     }
 }
 

@@ -161,8 +161,9 @@ impl Door {
         self.tunnel
             .get()
             .inspect(|round_trip| sender.mind_tunnel(**round_trip));
-        if self.is_near {
-            sender.never_pack();
+        match self.is_near {
+            true => sender.never_pack(),
+            false => sender.pack_as_stream(),
         }
         let frame = receiver.recv()?;
         let (kind, number, payload) = (frame.kind, frame.request, frame.payload.to_vec());

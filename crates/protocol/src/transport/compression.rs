@@ -5,8 +5,10 @@
 //! measured as frames are sent: the time to transfer a byte, the time to compress it, and the
 //! remaining size.
 //!
-//! A compressed payload is its original length, four bytes, little-endian, then the number of its method, then one block. The
-//! length of the record reveals how well the content compresses to whoever sees the connection:
+//! A compressed payload is its original length, four bytes, little-endian, then the number of its format, then one
+//! block. In a *stream* a block of zstd refers to the lane's earlier ones, which spares small files a tenth more.
+//!
+//! The length of the record reveals how well the content compresses to whoever sees the connection:
 //! only payloads sent with [`send_packed`](crate::Sender::send_packed) are compressed, memory of
 //! processes and content of files.
 
@@ -17,6 +19,7 @@ use lz4_flex::block::{
 };
 use nix::time::ClockId;
 use zstd::bulk::{Compressor, decompress_to_buffer};
+use zstd::stream::raw::{DParameter, Decoder, Encoder, InBuffer, Operation, OutBuffer};
 
 use crate::error::LaneError;
 use crate::transport::frame::PAYLOAD_BYTES_MAX;
@@ -38,6 +41,13 @@ const TIGHT_LEVEL: i32 = 6;
 
 /// Bytes of the length and the method.
 const HEADER_BYTES: usize = 5;
+/// The numbers of the formats. A new stream takes the place of the last one.
+const LZ4: u8 = 0;
+const ZSTD: u8 = 1;
+const NEW_STREAM: u8 = 2;
+const STREAM: u8 = 3;
+/// A stream refers to the last 2 MiB at most, which its receiver keeps.
+const WINDOW_LOG_MAX: u32 = 21;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Method {
@@ -48,9 +58,13 @@ pub(crate) enum Method {
 }
 
 impl Method {
-    /// The number of its format.
-    fn number(self) -> u8 {
-        u8::from(self != Method::Lz4)
+    /// `None`: it is no method of zstd.
+    fn level(self) -> Option<i32> {
+        match self {
+            Method::Lz4 => None,
+            Method::Zstd => Some(ZSTD_LEVEL),
+            Method::Tight => Some(TIGHT_LEVEL),
+        }
     }
 
     /// Its usual time and remaining size, relative to those of LZ4.
@@ -137,10 +151,25 @@ fn mix(old: Option<f64>, new: f64) -> f64 {
 pub(crate) struct Packer {
     table: CompressTable,
     zstd: Option<Compressor<'static>>,
+    is_stream: bool,
+    /// With its level.
+    stream: Option<(i32, Encoder<'static>)>,
     packed: Vec<u8>,
 }
 
 impl Packer {
+    /// Returns one that makes a stream. That costs each end of the lane some megabytes for as long as it lasts.
+    pub(crate) fn of_stream() -> Packer {
+        Packer {
+            is_stream: true,
+            ..Packer::default()
+        }
+    }
+
+    pub(crate) fn is_stream(&self) -> bool {
+        self.is_stream
+    }
+
     /// Packs what is in `buffer` from `start` on, unless nothing is gained by that, and tells `chooser`. Returns whether it is packed.
     pub(crate) fn pack(
         &mut self,
@@ -152,19 +181,27 @@ impl Packer {
         let bytes = payload.len();
         self.packed.resize(at + get_maximum_output_size(bytes), 0);
         let room = &mut self.packed[at..];
-        let block = match method {
-            Method::Lz4 => compress_into_with_table(payload, room, &mut self.table).ok(),
-            Method::Zstd | Method::Tight => {
-                let level = if method == Method::Tight {
-                    TIGHT_LEVEL
-                } else {
-                    ZSTD_LEVEL
-                };
+        let (format, block) = match method.level() {
+            None => (
+                LZ4,
+                compress_into_with_table(payload, room, &mut self.table).ok(),
+            ),
+            Some(level) if self.is_stream => {
+                let last = self.stream.take().filter(|(own, _)| *own == level);
+                let format = if last.is_some() { STREAM } else { NEW_STREAM };
+                let mut stream = last.or_else(|| Some((level, Encoder::new(level).ok()?)));
+                let block = (stream.as_mut()).and_then(|(_, zstd)| extend(zstd, payload, room));
+                // The receiver's stream does not get a payload that is sent as it is.
+                self.stream = stream.filter(|_| block.is_some_and(|it| HEADER_BYTES + it < bytes));
+                (format, block)
+            }
+            Some(level) => {
                 self.zstd = self.zstd.take().or_else(|| Compressor::new(level).ok());
-                self.zstd.as_mut().and_then(|zstd| {
+                let block = self.zstd.as_mut().and_then(|zstd| {
                     zstd.set_compression_level(level).ok()?;
                     zstd.compress_to_buffer(payload, room).ok()
-                })
+                });
+                (ZSTD, block)
             }
         };
         let packed_bytes = HEADER_BYTES + block.unwrap_or(bytes);
@@ -175,7 +212,7 @@ impl Packer {
         }
         // At most PAYLOAD_BYTES_MAX.
         self.packed[start..at - 1].copy_from_slice(&(bytes as u32).to_le_bytes());
-        self.packed[at - 1] = method.number();
+        self.packed[at - 1] = format;
         self.packed.truncate(start + packed_bytes);
         std::mem::swap(buffer, &mut self.packed);
         true
@@ -188,38 +225,106 @@ pub fn spared_share(contents: &[u8]) -> Option<f64> {
     (!contents.is_empty()).then(|| (1.0 - packed.len() as f64 / contents.len() as f64).max(0.0))
 }
 
-/// Decompresses a payload into `out`, replacing its content.
-///
-/// # Errors
-/// [`LaneError::Refused`]: the payload is damaged, or would be larger than a payload may be; no
-/// memory was allocated for that.
-pub fn unpack(packed: &[u8], out: &mut Vec<u8>) -> Result<(), LaneError> {
-    let Some((&[length @ .., method], block)) = packed.split_first_chunk::<HEADER_BYTES>() else {
-        return Err(LaneError::Refused("packed payload without its length"));
-    };
-    let bytes = u32::from_le_bytes(length) as usize;
-    if bytes > PAYLOAD_BYTES_MAX {
-        return Err(LaneError::Refused("packed payload longer than allowed"));
-    }
-    out.resize(bytes, 0);
-    let unpacked = match method {
-        _ if method == Method::Lz4.number() => decompress_into(block, out).ok(),
-        _ if method == Method::Zstd.number() => {
-            decompress_to_buffer(block, out.as_mut_slice()).ok()
+/// Adds a `payload` to a stream, and returns the bytes that it takes of the `room`.
+fn extend(zstd: &mut Encoder<'_>, payload: &[u8], room: &mut [u8]) -> Option<usize> {
+    let (mut input, mut output) = (InBuffer::around(payload), OutBuffer::around(room));
+    zstd.run(&mut input, &mut output).ok()?;
+    let is_complete = input.pos() == payload.len() && zstd.flush(&mut output).ok()? == 0;
+    is_complete.then_some(output.pos())
+}
+
+/// Decompresses the payloads of one lane.
+#[derive(Default)]
+pub struct Unpacker {
+    stream: Option<Decoder<'static>>,
+}
+
+impl Unpacker {
+    /// Decompresses a payload into `out`, replacing its content.
+    ///
+    /// # Errors
+    /// [`LaneError::Refused`]: the payload is damaged, or would be larger than a payload may be; no
+    /// memory was allocated for that.
+    pub fn unpack(&mut self, packed: &[u8], out: &mut Vec<u8>) -> Result<(), LaneError> {
+        let Some((&[length @ .., format], block)) = packed.split_first_chunk::<HEADER_BYTES>()
+        else {
+            return Err(LaneError::Refused("packed payload without its length"));
+        };
+        let bytes = u32::from_le_bytes(length) as usize;
+        if bytes > PAYLOAD_BYTES_MAX {
+            return Err(LaneError::Refused("packed payload longer than allowed"));
         }
-        _ => None,
-    };
-    match unpacked == Some(bytes) {
-        true => Ok(()),
-        false => Err(LaneError::Refused("packed payload that is damaged")),
+        out.resize(bytes, 0);
+        let unpacked = match format {
+            LZ4 => decompress_into(block, out).ok(),
+            ZSTD => decompress_to_buffer(block, out.as_mut_slice()).ok(),
+            NEW_STREAM => self.begin().and_then(|()| self.follow(block, out)),
+            STREAM => self.follow(block, out),
+            _ => None,
+        };
+        match unpacked == Some(bytes) {
+            true => Ok(()),
+            false => Err(LaneError::Refused("packed payload that is damaged")),
+        }
+    }
+
+    fn begin(&mut self) -> Option<()> {
+        let zstd = self.stream.insert(Decoder::new().ok()?);
+        (zstd.set_parameter(DParameter::WindowLogMax(WINDOW_LOG_MAX))).ok()
+    }
+
+    fn follow(&mut self, block: &[u8], out: &mut [u8]) -> Option<usize> {
+        let status = self.stream.as_mut()?.run_on_buffers(block, out).ok()?;
+        (status.bytes_read == block.len()).then_some(status.bytes_written)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use proptest::test_runner::{RngAlgorithm, TestRng};
 
     use super::*;
+
+    fn unpack(packed: &[u8], out: &mut Vec<u8>) -> Result<(), LaneError> {
+        Unpacker::default().unpack(packed, out)
+    }
+
+    /// Returns the bytes that cross for these payloads of a stream, which have to arrive as they are.
+    fn stream(payloads: impl IntoIterator<Item = (Method, Vec<u8>)>) -> usize {
+        let (mut packer, mut unpacker) = (Packer::of_stream(), Unpacker::default());
+        let cross = |(method, payload): (Method, Vec<u8>)| {
+            let (mut buffer, mut out) = (payload.clone(), Vec::new());
+            match packer.pack(method, (&mut buffer, 0), &mut Chooser::default()) {
+                true => unpacker.unpack(&buffer, &mut out).unwrap(),
+                false => out.clone_from(&buffer),
+            }
+            assert!(out == payload);
+            buffer.len()
+        };
+        payloads.into_iter().map(cross).sum()
+    }
+
+    /// Returns bytes of which only the lowest `bits` are random.
+    fn noise(seed: u8, bytes: usize, bits: u32) -> Vec<u8> {
+        let mut noise = vec![0; bytes];
+        TestRng::from_seed(RngAlgorithm::ChaCha, &[seed; 32]).fill_bytes(&mut noise);
+        noise.iter().map(|byte| byte >> (8 - bits)).collect()
+    }
+
+    #[test]
+    fn what_a_stream_has_had_costs_next_to_nothing() {
+        let payload = || (Method::Tight, noise(1, 100_000, 6));
+        assert!(stream([payload(), payload(), payload()]) < stream([payload()]) + 1000);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), cases: 24, ..ProptestConfig::default() })]
+        #[test]
+        fn a_stream_survives_other_methods_and_payloads_that_do_not_pack(payloads in prop::collection::vec((prop::sample::select(&[Method::Lz4, Method::Zstd, Method::Tight, Method::Tight]), 0..3u8, prop::sample::select(&[5000, 128 << 10, 300_000, PAYLOAD_BYTES_MAX]), 7..9u32), 0..8)) {
+            stream(payloads.into_iter().map(|(method, seed, bytes, bits)| (method, noise(seed, bytes, bits))));
+        }
+    }
 
     proptest! {
         #[test]
@@ -236,7 +341,7 @@ mod tests {
         }
 
         #[test]
-        fn no_damage_makes_unpacking_panic(method in 0..3u8, bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn no_damage_makes_unpacking_panic(method in 0..5u8, bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = unpack(&bytes, &mut Vec::new());
             let zstd_magic = [0x28, 0xb5, 0x2f, 0xfd];
             let _ = unpack(&[&[99, 0, 0, 0, method], &zstd_magic[..], &bytes].concat(), &mut Vec::new());

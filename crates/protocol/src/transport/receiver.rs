@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::error::LaneError;
-use crate::transport::compression::{self, PACKED};
+use crate::transport::compression::{PACKED, Unpacker};
 use crate::transport::connection::{Connection, Reader};
 use crate::transport::frame::{
     Frame, FrameHeader, HEADER_BYTES, Kind, LENGTH_BYTES, RECORD_BYTES_MAX, SEALED_BYTES_MAX,
@@ -42,6 +42,7 @@ pub struct Receiver {
     last: Option<(FrameHeader, Range<usize>)>,
     /// The last payload that came packed.
     unpacked: Vec<u8>,
+    unpacker: Unpacker,
 }
 
 impl Receiver {
@@ -56,6 +57,7 @@ impl Receiver {
             failed: false,
             last: None,
             unpacked: Vec::new(),
+            unpacker: Unpacker::default(),
         }
     }
 
@@ -100,8 +102,9 @@ impl Receiver {
         if header.kind & PACKED == 0 {
             // Large frames in a row are over.
             self.unpacked = Vec::new();
-        } else if let Err(error) =
-            compression::unpack(&self.buffer[payload.clone()], &mut self.unpacked)
+        } else if let Err(error) = self
+            .unpacker
+            .unpack(&self.buffer[payload.clone()], &mut self.unpacked)
         {
             return Err(self.fail(error));
         }

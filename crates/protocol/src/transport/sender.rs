@@ -85,6 +85,12 @@ impl Sender {
         self.may_pack = false;
     }
 
+    /// Packs further payloads as one stream, for a lane that carries many small files. Only a peer of the same release
+    /// is sure to read that.
+    pub fn pack_as_stream(&mut self) {
+        self.packer = Some(Box::new(Packer::of_stream()));
+    }
+
     /// Adds the bytes of this lane, both ways, to `traffic` from now on. Only the first call has an effect.
     pub fn count_in(&self, traffic: Arc<Traffic>) {
         let _ = self.connection.traffic.set(traffic);
@@ -316,7 +322,7 @@ impl Sender {
         };
         // Between large frames in a row it is taken out.
         if self.small_frames > 0 {
-            self.packer = None;
+            self.packer.take_if(|packer| !packer.is_stream());
         }
     }
 
