@@ -13,11 +13,17 @@ use anyhow::{Context, ensure};
 use object::LittleEndian as Le;
 use object::elf::{FileHeader64, PT_INTERP};
 use object::read::elf::{FileHeader, ProgramHeader};
+use zlib_rs::{DeflateConfig, ReturnCode, compress_bound, compress_slice};
 
 const PROGRAMS: [&str; 2] = ["mosd", "homenode-runtime"];
 const LOADER: &str = "ld.so";
 /// Bytes of an ELF file that hold its program headers.
 const HEAD_BYTES: usize = 4096;
+/// It leaves less than half of a program. The higher levels are slower than Wi-Fi, and gain little.
+const GZIP_LEVEL: i32 = 2;
+/// Asks zlib for gzip's format, whose header and trailer have so many bytes.
+const GZIP_WINDOW_BITS: i32 = 16 + 15;
+const GZIP_WRAPPER_BYTES: usize = 18;
 
 pub(super) struct Bundle {
     /// Names and contents.
@@ -51,6 +57,22 @@ impl Bundle {
             digest: short(&hasher),
         })
     }
+}
+
+/// Returns the `content` of a file as `start.sh` reads it: behind a line with the number of the bytes that follow.
+pub(super) fn parcel(content: &[u8], is_packed: bool) -> anyhow::Result<Vec<u8>> {
+    let with_length = |bytes: &[u8]| [format!("{}\n", bytes.len()).as_bytes(), bytes].concat();
+    if !is_packed {
+        return Ok(with_length(content));
+    }
+    let config = DeflateConfig {
+        window_bits: GZIP_WINDOW_BITS,
+        ..DeflateConfig::new(GZIP_LEVEL)
+    };
+    let mut room = vec![0; compress_bound(content.len()) + GZIP_WRAPPER_BYTES];
+    let (packed, code) = compress_slice(&mut room, content, config);
+    ensure!(code == ReturnCode::Ok, "compress a program: {code:?}");
+    Ok(with_length(packed))
 }
 
 fn short(hasher: &blake3::Hasher) -> String {

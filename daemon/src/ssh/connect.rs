@@ -14,7 +14,7 @@ use node::supervisor_process::each_line;
 use sys::thread::lock;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 
-use super::bundle::Bundle;
+use super::bundle::{self, Bundle};
 use super::command::{self, Attempt, VARIABLE};
 use super::dialling::{self, TcpState};
 use super::farewell::Farewell;
@@ -188,15 +188,10 @@ impl Ssh {
         (key, number): (PublicKey, u16),
         part: &str,
     ) -> anyhow::Result<bool> {
-        let files = Vec::from_iter(
-            bundle
-                .files
-                .iter()
-                .map(|(name, content)| format!("{name}:{}", content.len())),
-        );
-        let (digest, files) = (&bundle.digest, files.join(" "));
+        let names = Vec::from_iter(bundle.files.iter().map(|(name, _)| name.as_str()));
+        let (digest, names) = (&bundle.digest, names.join(" "));
         let script = format!(
-            "{{\nkey={key} number={number} part={part} digest={digest} files='{files}'\n{}}}\n",
+            "{{\nkey={key} number={number} part={part} digest={digest} names='{names}'\n{}}}\n",
             include_str!("start.sh")
         );
         // If ssh has ended, the next line shows it.
@@ -215,16 +210,14 @@ impl Ssh {
                 }
                 ("ready", _) => return Ok(true),
                 ("gone", _) => return Ok(false),
-                ("send", name) => {
-                    let file = bundle
-                        .files
-                        .iter()
-                        .find(|(own, _)| own == name)
+                (form @ ("plain" | "gzip"), name) => {
+                    let (_, content) = (bundle.files.iter().find(|(own, _)| own == name))
                         .context("it asks for an unknown file")?;
+                    let parcel = bundle::parcel(content, form == "gzip")?;
                     // If ssh has ended, the next line shows it.
                     let (sent, heard) = (
-                        pipes.output.write_all(&file.1),
-                        self.follow_upload(&mut pipes.input, key, file.1.len()),
+                        pipes.output.write_all(&parcel),
+                        self.follow_upload(&mut pipes.input, key, (parcel.len(), content.len())),
                     );
                     next = tokio::join!(sent, heard).1;
                 }
@@ -262,22 +255,22 @@ impl Ssh {
         }
     }
 
-    /// Returns the next line that does not only say how many of so many `bytes` have arrived. That is the progress of an upload: the
-    /// buffers of ssh take minutes of a slow link.
+    /// Returns the next line that does not only say how many `bytes` of a parcel have arrived, which stand for so many
+    /// of a `file`. That is the progress of an upload: the buffers of ssh take minutes of a slow link.
     async fn follow_upload(
         &self,
         input: &mut (impl AsyncBufRead + Unpin),
         key: PublicKey,
-        bytes: usize,
+        (bytes, file): (usize, usize),
     ) -> Option<String> {
         let (before, mut arrived) = (self.uploaded.get().unwrap_or(0), 0);
         *lock(&self.active) = Instant::now();
         loop {
-            self.uploaded.set(Some(before + arrived));
+            self.uploaded.set(Some(before + arrived * file / bytes));
             let line = next_line(input, key).await?;
             let Some(count) = line.strip_prefix("have") else {
                 *lock(&self.active) = Instant::now();
-                self.uploaded.set(Some(before + bytes));
+                self.uploaded.set(Some(before + file));
                 return Some(line);
             };
             if let Some(count) = count

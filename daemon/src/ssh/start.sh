@@ -1,6 +1,6 @@
 # The host's side of a connection, for any POSIX shell. Home sets these before:
 #   key     its public key, which also marks the lines for it     part    host, step or resume
-#   digest  that of the bundle                                    files   NAME:BYTES of each of its files
+#   digest  that of the bundle                                    names   those of its files
 #   number  tells this host from the others of its job
 # Home sends nothing until it is asked, so no buffer of the shell or of head can take too much.
 say() { printf '\n%s %s\n' "$key" "$*"; }
@@ -15,8 +15,6 @@ umask 077
 [ -d "$cache/programs/$digest" ] || mkdir -p "$cache/programs/$digest"
 cd "$cache/programs/$digest" || fail full "$cache"
 unset LD_PRELOAD
-names=
-for file in $files; do names="$names ${file%:*}"; done
 if ! intact 2> /dev/null; then
     # Other hosts may share this directory, and run the programs in it.
     own=new.$key.$number
@@ -26,10 +24,13 @@ if ! intact 2> /dev/null; then
     teller=$!
     trap 'rm -rf "$own"; kill $teller' EXIT
     trap 'exit 1' HUP PIPE TERM
-    for file in $files; do
-        say send "${file%:*}"
-        head -c "${file#*:}" > "$own/part" && [ $(wc -c < "$own/part") = "${file#*:}" ] && chmod 700 "$own/part" &&
-            mv "$own/part" "$own/${file%:*}" || fail full "$cache"
+    # POSIX does not promise gzip.
+    form=gzip unpack='gzip -dc'
+    command -v gzip > /dev/null || form=plain unpack=cat
+    for name in $names; do
+        say $form "$name"
+        read -r bytes && head -c "$bytes" > "$own/part" && [ $(wc -c < "$own/part") = "$bytes" ] &&
+            $unpack < "$own/part" > "$own/$name" && chmod 700 "$own/$name" && : > "$own/part" || fail full "$cache"
     done
     (cd "$own" && intact) || fail noexec "$cache"
     for name in $names; do

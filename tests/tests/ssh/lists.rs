@@ -150,3 +150,16 @@ fn hosts_that_share_a_home_and_a_pid_do_not_disturb_each_other() {
         "4\n",
     );
 }
+
+#[test]
+fn the_programs_cross_compressed_unless_the_host_lacks_gzip() {
+    prints(
+        r#"mkdir bare; ln -s /usr/bin/* bare; rm bare/gzip
+        for path in /usr/bin $PWD/bare; do
+            rm -r box/.cache got 2> /dev/null || :; mkfifo got; wc -c < got > bytes &
+            login "tee got | PATH=$path HOME=$PWD/box sh; exit"; mosexec --ssh box echo runs; wait $!
+            echo $((3 * $(cat bytes) < 2 * $(cat box/.cache/homenode/programs/*/* | wc -c)))
+        done"#,
+        "runs\n1\nruns\n0\n",
+    );
+}
