@@ -228,6 +228,7 @@ fn why(job: &Job, seen: &Seen, refused: Option<&Reason>) -> Option<Reason> {
     match job.setup.kept {
         Kept::Free => {}
         Kept::Home => return Some(Reason::HomeOnly),
+        Kept::Locked if job.setup.tasks.is_some() => return Some(Reason::BesideTasks),
         Kept::Locked => return Some(Reason::Locked),
     }
     if sys::process::has_lost_leader(seen.pid) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use protocol::messages::supervisor_setup::RuntimeSetup;
 
 use crate::home::Ways;
@@ -13,7 +13,15 @@ pub(crate) fn run(mut setup: RuntimeSetup, is_root: bool) -> anyhow::Result<()> 
     // A private node serves root's own job.
     let changed =
         (is_root && setup.hosting.is_some()).then(|| nobody::change_user(&mut setup.storage));
-    let _directories = changed.transpose().context("change from root to nobody")?;
+    let directories = changed.transpose().context("change from root to nobody")?;
     let ways = Arc::new(Ways::of(&setup)?);
-    whole::host::run(&setup, closing::ending(), || ways.first_lane())
+    let borrows_as_nobody = directories.is_some() && !setup.borrowed.directories.is_empty();
+    whole::host::run(&setup, closing::ending(), || ways.first_lane()).map_err(|error| {
+        match borrows_as_nobody && setup.storage.lent.is_none() {
+            true => {
+                anyhow!("{error:#}; jobs of root's login run as nobody: log in as another user")
+            }
+            false => error,
+        }
+    })
 }

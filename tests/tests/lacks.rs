@@ -212,3 +212,15 @@ fn hosts_that_were_busy_are_named() {
     let said = said.ok();
     assert!(last_line(&said).contains("the hosts were busy"), "{said}");
 }
+
+#[test]
+fn hosts_that_were_too_busy_for_tasks_are_named() {
+    let cluster = Cluster::of(2, "speed = 1\n[guests]\nwhole = true\ncpus = [0]");
+    let said = cluster.node(1).script(
+        r#"for _ in $(seq 12); do timeout 60 taskset -c 0 sh -c 'while :; do :; done' & others="$others $!"; done; sleep 4
+        printf 'all: %s\n%%:; @timeout 2 perl -e "1 while 1" || :' "$(seq -s ' ' 12)" > Makefile
+        taskset -c 0 mosexec --report --tasks make -r 2>&1; kill $others"#,
+    );
+    let said = said.ok();
+    assert!(last_line(&said).contains("the hosts were busy"), "{said}");
+}

@@ -188,6 +188,7 @@ fn serve(
         Handing::on(&mut sender).send(hello.end(0))?;
     }
     let home = Outbox::start(sender)?;
+    home.gather(&ToHome::Made(loan.made.clone()));
     let files = Arc::new(Files::new(
         &welcome,
         &setup.storage,

@@ -166,7 +166,7 @@ impl Sampler {
         let (now, expected) = (self.slots.occupancy(), f64::from(self.expected));
         let name = |node| self.hosts.nodes.name(number(node));
         self.idle.add_occupancy(self.began.elapsed(), &now, name);
-        let mut missed = if now.is_home_full {
+        let mut missed = if now.is_home_full || now.lacks_cores {
             now.cores_of_others
         } else {
             0.0

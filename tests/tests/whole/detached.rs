@@ -33,7 +33,7 @@ fn a_job_outlives_mosexec_and_is_collected_once() {
     );
     assert_eq!(
         said,
-        "0 mosexec: train runs on 2: `mosexec --whole --attach train` shows its output, and --cancel ends it\n\
+        "0 mosexec: train runs on 2: `mosexec --whole --attach train` shows its output, and --cancel in place of --attach ends it\n\
          train running\n2\n\
          mosexec: there is a detached job train already: choose another name, or collect that job with \
          `mosexec --whole --attach train`\n\

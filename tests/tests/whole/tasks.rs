@@ -201,3 +201,14 @@ fn nothing_is_left_when_the_job_is_killed() {
         await 'grep -sq there ready'; disown; kill -9 -$!; set +m"#,
     );
 }
+
+#[test]
+fn mosps_blames_no_option_that_was_not_given() {
+    let said = super::output(
+        r#"mosexec --tasks --embedded 2 sh -c 'sleep 99 & sleep 2; mosps --why $!; kill $!'"#,
+    );
+    assert!(
+        said.contains("under --tasks") && !said.contains("--lock"),
+        "{said}"
+    );
+}

@@ -8,7 +8,7 @@ use super::{output, run};
 fn a_directory_of_the_host_hides_that_of_home_and_nothing_of_it_crosses() {
     let said = output(
         r#"mkdir -p host/data project/data; cd project; echo host > ../host/data/given; echo home > data/given
-        $W --there data=host/data --there out=~/host/out --stats ../stats sh -c '
+        $W -q --there data=host/data --there out=~/host/out --stats ../stats sh -c '
             ls; cat data/given -; head -c 20000000 /dev/urandom > out/big; flock out/big cp out/big data; mv out/big out/moved
             stat -fc %T out | grep -c fuse; echo small > out/small; mv out/small .' < data/given
         find . ../host -type f | sort; ls; python3 -c 'import json; print(json.load(open("../stats"))["whole"]["received_bytes"] < 1e5)'
@@ -124,4 +124,14 @@ fn a_member_lends_only_what_its_configuration_lists() {
         let said = whole(option);
         assert!(said.status == 125 && said.stderr.contains(why), "{said:?}");
     }
+}
+
+#[test]
+fn a_directory_that_had_to_be_made_is_named_once() {
+    let said =
+        output(r#"for _ in 1 2; do $W --there data=dtaa ls data 2>&1 | sed "s|$HOME/||"; done"#);
+    assert_eq!(
+        said,
+        "mosexec: 2 had no directory dtaa: it has been made, and is empty\n"
+    );
 }

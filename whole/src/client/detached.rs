@@ -219,7 +219,7 @@ pub fn detach(options: &Options, name: &str) -> anyhow::Result<i32> {
     }
     if !options.is_quiet {
         say(&[format!(
-            "{name} runs on {host}: `mosexec --whole --attach {name}` shows its output, and --cancel ends it"
+            "{name} runs on {host}: `mosexec --whole --attach {name}` shows its output, and --cancel in place of --attach ends it"
         )]);
     }
     Ok(0)

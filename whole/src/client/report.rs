@@ -56,6 +56,11 @@ pub(super) fn start(options: &Options, started: &Started) {
         ));
         say(std::slice::from_ref(&started.how_to_fetch));
     }
+    for path in started.made.iter().filter(|_| !options.is_quiet) {
+        say(&[format!(
+            "{host} had no directory {path}: it has been made, and is empty"
+        )]);
+    }
     if options.verbose > 0 {
         let container = if started.earlier_jobs == 0 {
             "a new container"

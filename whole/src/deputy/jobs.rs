@@ -249,6 +249,7 @@ fn start(
                 earlier_jobs: state.last_job,
                 problems: state.untold.clone(),
                 saved: state.saved.clone(),
+                made: std::mem::take(&mut state.made),
                 ..ready
             }),
             &[deputy.journal.as_fd()],

@@ -135,6 +135,7 @@ impl Deputy {
             }
             ToHome::LeaveFifo(node) => self.change(|state| state.fifos.leave(node)),
             ToHome::Unpassed => lock(&self.state).has_unpassed = true,
+            ToHome::Made(paths) => lock(&self.state).made = paths,
             ToHome::CacheIsFull => lock(&self.state).has_full_cache = true,
             ToHome::Handover(_) => return Err("it has handed a job over unasked".to_owned()),
             ToHome::Finished(status) => {

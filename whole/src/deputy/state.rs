@@ -48,6 +48,8 @@ pub(super) struct State {
     pub(super) has_unpassed: bool,
     /// Whether the disk of the host's cache has no room, and no job has said so.
     pub(super) has_full_cache: bool,
+    /// See [`wire::ToHome::Made`]. The first job names them.
+    pub(super) made: Vec<String>,
     pub(super) addresses: Addresses,
     /// For the key of each command that has run, the number of used files when its history was written.
     pub(super) histories: HashMap<[u8; 32], usize>,

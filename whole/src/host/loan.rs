@@ -26,6 +26,8 @@ pub(crate) struct Loan {
     pub(crate) has_network: bool,
     gpu: gpu::Files,
     /// Those of lasting directories.
+    /// The directories that the host has lacked. The user may have mistyped one.
+    pub(crate) made: Vec<String>,
     _locks: Vec<File>,
 }
 
@@ -113,7 +115,13 @@ impl Loan {
             Origin::Made(path) if home.join(path).exists() => home.join(path),
             Origin::Made(path) => {
                 let path = home.join(path);
-                fs::create_dir(&path).with_context(|| format!("make {} there", path.display()))?;
+                fs::create_dir(&path).with_context(|| {
+                    format!(
+                        "the host lacks {}, and cannot make it (a relative path begins in your home directory there)",
+                        path.display()
+                    )
+                })?;
+                self.made.push(path.display().to_string());
                 path
             }
             Origin::Lasting(name) => {

@@ -84,6 +84,8 @@ pub(crate) struct Started {
     pub(crate) saved: Vec<crate::shared::saved::Summary>,
     /// The advice for such changes.
     pub(crate) how_to_fetch: String,
+    /// The directories that the host has made for `--there`.
+    pub(crate) made: Vec<String>,
     /// Whether systemd kills a detached job when its login ends.
     pub(crate) ends_at_logout: bool,
 }

@@ -239,6 +239,8 @@ pub enum ToHome {
     Unpassed,
     /// The disk of the host's cache has no room.
     CacheIsFull,
+    /// The directories that it has made for `--there`.
+    Made(Vec<String>),
     Ping,
     /// Answers [`ToHost::Ping`].
     Pong,

@@ -20,6 +20,8 @@ pub struct Occupancy {
     pub is_parallel: bool,
     /// Whether its processes at home wait for a core.
     pub is_home_full: bool,
+    /// Whether it has more programs than it has got cores, by its slots.
+    pub lacks_cores: bool,
     /// Whether any of its processes needs a core.
     pub computes: bool,
     /// Why processes wait for a core, if any do, and the nodes that have an idle one meanwhile.
@@ -52,6 +54,7 @@ impl Slots {
             cores_of_others: host_cores - idle_cores - nodes.taken_host_cores(&taken),
             is_parallel: self.processes.values().filter(|of| of.holds_slot()).count() > 1,
             is_home_full: at_home > nodes.cores(home) && nodes.home_load() >= nodes.cores(home),
+            lacks_cores: !self.waiting.is_empty() || taken.on(home) > nodes.cores(home),
             computes: self.processes.values().any(Process::holds_slot)
                 || at_home > 0.0 && nodes.home_load() > 0.0,
         }
