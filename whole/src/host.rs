@@ -331,7 +331,6 @@ fn open_lane(
     purpose: u64,
 ) -> Result<(Sender, Receiver), LaneError> {
     let (mut sender, receiver) = lane.split()?;
-    sender.pack_as_stream();
     match setup.hosting.as_ref().map(|hosting| hosting.tunnel) {
         Some(Some(tunnel)) => sender.mind_tunnel(tunnel.round_trip),
         Some(None) => {}

@@ -161,9 +161,8 @@ impl Door {
         self.tunnel
             .get()
             .inspect(|round_trip| sender.mind_tunnel(**round_trip));
-        match self.is_near {
-            true => sender.never_pack(),
-            false => sender.pack_as_stream(),
+        if self.is_near {
+            sender.never_pack();
         }
         let frame = receiver.recv()?;
         let (kind, number, payload) = (frame.kind, frame.request, frame.payload.to_vec());

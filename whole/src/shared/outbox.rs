@@ -13,6 +13,11 @@ use crate::shared::{encoding, threads};
 /// The size up to which a frame is filled.
 const FRAME_BYTES: usize = 256 << 10;
 
+pub(crate) trait Message: Serialize {
+    /// Whether it may be [compressed with those of other frames](Sender::send_in_stream).
+    fn is_of_stream(&self) -> bool;
+}
+
 /// Takes messages of type `T` without blocking.
 pub(crate) struct Outbox<T> {
     queue: Mutex<Queue>,
@@ -22,8 +27,15 @@ pub(crate) struct Outbox<T> {
 }
 
 #[derive(Default)]
+struct Frame {
+    messages: Vec<u8>,
+    /// Whether all of them are.
+    is_of_stream: bool,
+}
+
+#[derive(Default)]
 struct Queue {
-    frames: VecDeque<Vec<u8>>,
+    frames: VecDeque<Frame>,
     /// Of those frames, and of the one that is being sent.
     bytes: usize,
     /// Whether the last frame is to be sent although it is not full.
@@ -39,7 +51,7 @@ impl Queue {
     }
 }
 
-impl<T: Serialize + 'static> Outbox<T> {
+impl<T: Message + 'static> Outbox<T> {
     /// Starts the thread that sends.
     pub(crate) fn start(sender: Sender) -> std::io::Result<Arc<Outbox<T>>> {
         let outbox = Arc::new(Outbox {
@@ -104,10 +116,16 @@ impl<T: Serialize + 'static> Outbox<T> {
         match queue
             .frames
             .back_mut()
-            .filter(|frame| frame.len() + encoded.len() <= FRAME_BYTES)
+            .filter(|frame| frame.messages.len() + encoded.len() <= FRAME_BYTES)
         {
-            Some(frame) => frame.append(&mut encoded),
-            None => queue.frames.push_back(encoded),
+            Some(frame) => {
+                frame.messages.append(&mut encoded);
+                frame.is_of_stream &= message.is_of_stream();
+            }
+            None => queue.frames.push_back(Frame {
+                messages: encoded,
+                is_of_stream: message.is_of_stream(),
+            }),
         }
         queue.is_due |= is_due;
         if queue.has_frame() {
@@ -141,13 +159,16 @@ impl<T: Serialize + 'static> Outbox<T> {
             let frame = queue.frames.pop_front().unwrap_or_default();
             queue.is_due &= !queue.frames.is_empty();
             drop(queue);
-            sender.begin().extend_from_slice(&frame);
-            let sent = sender.send_packed(Kind::Whole, 0);
+            sender.begin().extend_from_slice(&frame.messages);
+            let sent = match frame.is_of_stream {
+                true => sender.send_in_stream(Kind::Whole, 0),
+                false => sender.send_packed(Kind::Whole, 0),
+            };
             let mut queue = lock(&self.queue);
             if queue.lane != lane {
                 return;
             }
-            queue.bytes -= frame.len();
+            queue.bytes -= frame.messages.len();
             queue.is_lost = sent.is_err();
             self.drained.notify_all();
             if queue.is_lost {

@@ -182,6 +182,24 @@ pub enum ToHost {
     End,
 }
 
+/// A stream has neither private files, nor variables, nor what strangers can send to the job.
+impl super::outbox::Message for ToHost {
+    fn is_of_stream(&self) -> bool {
+        match self {
+            ToHost::Chunk { chunk, .. } => chunk.as_ref().is_ok_and(|chunk| chunk.may_be_kept),
+            ToHost::Update(_) | ToHost::Answered(_) | ToHost::Checked(..) => true,
+            ToHost::Acknowledged(_) | ToHost::Likely(..) | ToHost::Ping | ToHost::Pong => true,
+            _ => false,
+        }
+    }
+}
+
+impl super::outbox::Message for ToHome {
+    fn is_of_stream(&self) -> bool {
+        false
+    }
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 pub enum ToHome {
     /// The container takes jobs.

@@ -57,6 +57,14 @@ pub(crate) enum Method {
     Tight,
 }
 
+/// What a packed payload may refer to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    Frame,
+    /// The lane's earlier payloads of this scope, too. Each end then keeps some megabytes.
+    Stream,
+}
+
 impl Method {
     /// `None`: it is no method of zstd.
     fn level(self) -> Option<i32> {
@@ -151,29 +159,21 @@ fn mix(old: Option<f64>, new: f64) -> f64 {
 pub(crate) struct Packer {
     table: CompressTable,
     zstd: Option<Compressor<'static>>,
-    is_stream: bool,
     /// With its level.
     stream: Option<(i32, Encoder<'static>)>,
     packed: Vec<u8>,
 }
 
 impl Packer {
-    /// Returns one that makes a stream. That costs each end of the lane some megabytes for as long as it lasts.
-    pub(crate) fn of_stream() -> Packer {
-        Packer {
-            is_stream: true,
-            ..Packer::default()
-        }
-    }
-
-    pub(crate) fn is_stream(&self) -> bool {
-        self.is_stream
+    /// Whether later payloads would miss it.
+    pub(crate) fn has_stream(&self) -> bool {
+        self.stream.is_some()
     }
 
     /// Packs what is in `buffer` from `start` on, unless nothing is gained by that, and tells `chooser`. Returns whether it is packed.
     pub(crate) fn pack(
         &mut self,
-        method: Method,
+        (method, scope): (Method, Scope),
         (buffer, start): (&mut Vec<u8>, usize),
         chooser: &mut Chooser,
     ) -> bool {
@@ -186,7 +186,7 @@ impl Packer {
                 LZ4,
                 compress_into_with_table(payload, room, &mut self.table).ok(),
             ),
-            Some(level) if self.is_stream => {
+            Some(level) if scope == Scope::Stream => {
                 let last = self.stream.take().filter(|(own, _)| *own == level);
                 let format = if last.is_some() { STREAM } else { NEW_STREAM };
                 let mut stream = last.or_else(|| Some((level, Encoder::new(level).ok()?)));
@@ -291,11 +291,11 @@ mod tests {
     }
 
     /// Returns the bytes that cross for these payloads of a stream, which have to arrive as they are.
-    fn stream(payloads: impl IntoIterator<Item = (Method, Vec<u8>)>) -> usize {
-        let (mut packer, mut unpacker) = (Packer::of_stream(), Unpacker::default());
-        let cross = |(method, payload): (Method, Vec<u8>)| {
+    fn stream(payloads: impl IntoIterator<Item = (Method, Scope, Vec<u8>)>) -> usize {
+        let (mut packer, mut unpacker) = (Packer::default(), Unpacker::default());
+        let cross = |(method, scope, payload): (Method, Scope, Vec<u8>)| {
             let (mut buffer, mut out) = (payload.clone(), Vec::new());
-            match packer.pack(method, (&mut buffer, 0), &mut Chooser::default()) {
+            match packer.pack((method, scope), (&mut buffer, 0), &mut Chooser::default()) {
                 true => unpacker.unpack(&buffer, &mut out).unwrap(),
                 false => out.clone_from(&buffer),
             }
@@ -313,16 +313,19 @@ mod tests {
     }
 
     #[test]
-    fn what_a_stream_has_had_costs_next_to_nothing() {
-        let payload = || (Method::Tight, noise(1, 100_000, 6));
-        assert!(stream([payload(), payload(), payload()]) < stream([payload()]) + 1000);
+    fn a_repeated_payload_costs_next_to_nothing_only_if_both_are_of_the_stream() {
+        let payload = |scope| (Method::Tight, scope, noise(1, 100_000, 6));
+        let is_spared = |scopes: [Scope; 2]| stream(scopes.map(payload)) < 80_000;
+        let (own, shared) = (Scope::Frame, Scope::Stream);
+        let pairs = [[shared, shared], [own, shared], [shared, own]];
+        assert_eq!(pairs.map(is_spared), [true, false, false]);
     }
 
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), cases: 24, ..ProptestConfig::default() })]
         #[test]
         fn a_stream_survives_other_methods_and_payloads_that_do_not_pack(payloads in prop::collection::vec((prop::sample::select(&[Method::Lz4, Method::Zstd, Method::Tight, Method::Tight]), 0..3u8, prop::sample::select(&[5000, 128 << 10, 300_000, PAYLOAD_BYTES_MAX]), 7..9u32), 0..8)) {
-            stream(payloads.into_iter().map(|(method, seed, bytes, bits)| (method, noise(seed, bytes, bits))));
+            stream(payloads.into_iter().map(|(method, seed, bytes, bits)| (method, if seed == 0 { Scope::Frame } else { Scope::Stream }, noise(seed, bytes, bits))));
         }
     }
 
@@ -333,7 +336,7 @@ mod tests {
             let mut buffer = vec![7; start];
             buffer.extend_from_slice(&payload);
             let mut out = vec![1; 5];
-            match Packer::default().pack(method, (&mut buffer, start), &mut Chooser::default()) {
+            match Packer::default().pack((method, Scope::Frame), (&mut buffer, start), &mut Chooser::default()) {
                 true => unpack(&buffer[start..], &mut out).unwrap(),
                 false => out = buffer[start..].to_vec(),
             }

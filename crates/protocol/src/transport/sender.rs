@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use zerocopy::IntoBytes;
 
 use crate::error::LaneError;
-use crate::transport::compression::{Chooser, PACKED, PAYLOAD_BYTES_MIN, Packer};
+use crate::transport::compression::{Chooser, PACKED, PAYLOAD_BYTES_MIN, Packer, Scope};
 use crate::transport::connection::Connection;
 use crate::transport::frame::{
     FrameHeader, Kind, LENGTH_BYTES, MAGIC, PAYLOAD_BYTES_MAX, PAYLOAD_START, TAG_BYTES, VERSION,
@@ -85,12 +85,6 @@ impl Sender {
         self.may_pack = false;
     }
 
-    /// Packs further payloads as one stream, for a lane that carries many small files. Only a peer of the same release
-    /// is sure to read that.
-    pub fn pack_as_stream(&mut self) {
-        self.packer = Some(Box::new(Packer::of_stream()));
-    }
-
     /// Adds the bytes of this lane, both ways, to `traffic` from now on. Only the first call has an effect.
     pub fn count_in(&self, traffic: Arc<Traffic>) {
         let _ = self.connection.traffic.set(traffic);
@@ -154,6 +148,20 @@ impl Sender {
     /// # Errors
     /// As [`send`](Self::send).
     pub fn send_packed(&mut self, kind: Kind, request: u64) -> Result<(), LaneError> {
+        self.send_within(Scope::Frame, kind, request)
+    }
+
+    /// As [`send_packed`](Self::send_packed), with references to the earlier payloads that were sent in this way. So
+    /// its length tells what it has in common with those: none may have a secret. Only a peer of the same release is
+    /// sure to read it.
+    ///
+    /// # Errors
+    /// As [`send`](Self::send).
+    pub fn send_in_stream(&mut self, kind: Kind, request: u64) -> Result<(), LaneError> {
+        self.send_within(Scope::Stream, kind, request)
+    }
+
+    fn send_within(&mut self, scope: Scope, kind: Kind, request: u64) -> Result<(), LaneError> {
         let payload_bytes = self.buffer.len().saturating_sub(PAYLOAD_START);
         let is_sound = self.begun && !self.failed && payload_bytes <= PAYLOAD_BYTES_MAX;
         if !is_sound || !self.may_pack || payload_bytes < PAYLOAD_BYTES_MIN {
@@ -166,7 +174,11 @@ impl Sender {
         let mut number = kind.number();
         if let Some(method) = self.chooser.choose() {
             let packer = packer.get_or_insert_default();
-            if packer.pack(method, (&mut self.buffer, PAYLOAD_START), &mut self.chooser) {
+            if packer.pack(
+                (method, scope),
+                (&mut self.buffer, PAYLOAD_START),
+                &mut self.chooser,
+            ) {
                 number |= PACKED;
             }
         }
@@ -322,7 +334,7 @@ impl Sender {
         };
         // Between large frames in a row it is taken out.
         if self.small_frames > 0 {
-            self.packer.take_if(|packer| !packer.is_stream());
+            self.packer.take_if(|packer| !packer.has_stream());
         }
     }
 
