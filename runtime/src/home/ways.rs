@@ -30,7 +30,10 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Longest time for the direct way to be connected, where there is another one.
 const DIRECT_WITHIN: Duration = Duration::from_millis(300);
 
-/// The same beside a tunnel, in addition to two of its round trips: a short job is not to wait for a firewall.
+/// Attempts of [`SEARCH_WITHIN`] that a direct way which has been open gets while the other one works.
+const DIRECT_ATTEMPTS: usize = 3;
+
+/// [`DIRECT_WITHIN`] beside a tunnel, in addition to two of its round trips: a short job is not to wait for a firewall.
 const DIRECT_MARGIN: Duration = Duration::from_millis(5);
 
 /// Ways to the home proxy: its own port, which needs no daemon, and the port of home's node daemon,
@@ -43,6 +46,8 @@ pub(crate) struct Ways {
     hosting: Option<Hosting>,
     /// The way that was open last.
     is_direct: AtomicBool,
+    /// The direct way has been open, and has not been given up since.
+    is_direct_proven: AtomicBool,
     /// The direct way has failed even with [`DIRECT_WITHIN`], since it was last open.
     is_direct_closed: AtomicBool,
     secret: Secret,
@@ -88,6 +93,7 @@ impl Ways {
             search: Mutex::default(),
             is_searching: false.into(),
             is_direct: true.into(),
+            is_direct_proven: false.into(),
             is_direct_closed: false.into(),
             secret: Secret::from_hex(&setup.secret).context("the setup's secret")?,
         })
@@ -155,10 +161,30 @@ impl Ways {
         {
             return None;
         }
-        let lane = Lane::connect_saying(&[], home, DIRECT_WITHIN, &self.secret).ok()?;
+        self.open_direct(DIRECT_WITHIN).ok()
+    }
+
+    fn open_direct(&self, within: Duration) -> Result<Lane, LaneError> {
+        let lane = Lane::connect_saying(&[], self.at(self.port), within, &self.secret)?;
         self.is_direct.store(true, Ordering::SeqCst);
+        self.is_direct_proven.store(true, Ordering::SeqCst);
         self.is_direct_closed.store(false, Ordering::SeqCst);
-        Some(lane)
+        Ok(lane)
+    }
+
+    /// Returns a direct lane in place of `indirect`, or gives the direct way up. One that has been open is given up only
+    /// after several attempts: a lane never leaves a tunnel, where each later outage makes it wait for a login.
+    fn prefer_direct(&self, indirect: Lane) -> Lane {
+        let attempts =
+            (0..DIRECT_ATTEMPTS).take_while(|_| self.is_direct_proven.load(Ordering::SeqCst));
+        let direct = attempts
+            .map(|_| self.open_direct(SEARCH_WITHIN))
+            .find_map(Result::ok);
+        direct.unwrap_or_else(|| {
+            self.is_direct.store(false, Ordering::SeqCst);
+            self.is_direct_proven.store(false, Ordering::SeqCst);
+            indirect
+        })
     }
 
     /// On the way to another machine a connection can be lost though home is not.
@@ -205,6 +231,8 @@ impl Ways {
 
     fn search_home(&self) -> Result<Lane, LaneError> {
         let (mut contact, since) = (Contact::new(Some(self.keep())), Instant::now());
+        // Home may be on another network afterwards.
+        self.is_direct_closed.store(false, Ordering::SeqCst);
         loop {
             let began = Instant::now();
             let error = match self.open(Some(SEARCH_WITHIN)) {
@@ -256,28 +284,20 @@ impl Ways {
             Some(tunnel) => (tunnel.entrance, 2 * tunnel.round_trip + DIRECT_MARGIN),
             None => (self.at(*daemon), DIRECT_WITHIN),
         };
-        let was_direct = self.is_direct.load(Ordering::SeqCst);
-        let open = |is_direct: bool| {
-            let lane = match is_direct {
-                true => Lane::connect_saying(&[], home, within.unwrap_or(usual), &self.secret),
-                false => Lane::connect_saying(
-                    hello,
-                    daemon,
-                    within.unwrap_or(HANDSHAKE_TIMEOUT),
-                    &self.secret,
-                ),
-            };
-            lane.inspect(|_| {
-                if is_direct != was_direct {
-                    self.is_direct.store(is_direct, Ordering::SeqCst)
-                }
-            })
+        let direct = || self.open_direct(within.unwrap_or(usual));
+        let indirect = || {
+            Lane::connect_saying(
+                hello,
+                daemon,
+                within.unwrap_or(HANDSHAKE_TIMEOUT),
+                &self.secret,
+            )
         };
-        match was_direct {
+        match self.is_direct.load(Ordering::SeqCst) {
             // Home is behind a jump host or a NAT.
-            _ if home.ip().is_unspecified() => open(false),
-            true => open(true).or_else(|_| open(false)),
-            false => open(false).or_else(|error| open(true).or(Err(error))),
+            _ if home.ip().is_unspecified() => indirect(),
+            true => direct().or_else(|_| indirect().map(|lane| self.prefer_direct(lane))),
+            false => indirect().or_else(|error| direct().or(Err(error))),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::process::Child;
 use std::time::Duration;
 
-use testbed::cluster::Said;
+use testbed::cluster::{Said, wait_for};
 
 use super::site::Site;
 
@@ -67,6 +67,34 @@ fn direct_lanes_outlast_an_outage_a_new_address_and_an_emptied_cache() {
 #[test]
 fn so_does_a_tunnel() {
     outlasts_an_outage_and_a_new_address(true);
+}
+
+/// A lane in the tunnel would wait for a new login after each later outage, or for TCP's backoff.
+#[test]
+fn lanes_stay_direct_if_their_first_connects_after_an_outage_are_lost() {
+    let Some(site) = Site::of(1) else { return };
+    let echoes = "perl -e 'warn qq(begun\\n); while (<STDIN>) { warn $_; print }'";
+    let mut job = start(&site, "said", &format!("--lock {echoes}"));
+    let lanes = |to: &str| {
+        let listed = site.sh(2, &format!("ss -Htnp state established dst {to}"));
+        listed.matches("homenode-runtim").count()
+    };
+    assert_eq!(lanes("127.0.0.1"), 0);
+    site.sh(
+        1,
+        "nft 'add table inet slow; add chain inet slow input { type filter hook input priority 0; }
+              add rule inet slow input iif eth0 tcp flags == syn numgen inc mod 1000000 < 3 drop'",
+    );
+    site.network.reset(2);
+    job.stdin.as_ref().unwrap().write_all(b"again\n").unwrap();
+    site.await_text("said", "again", 1);
+    wait_for(
+        || lanes("127.0.0.1") == 0,
+        || "lanes stay in the tunnel".to_owned(),
+    );
+    assert!(lanes("10.77.0.0/24") > 0);
+    drop(job.stdin.take());
+    assert_eq!(Said::at_end_of(job).ok(), "again\n");
 }
 
 #[test]
