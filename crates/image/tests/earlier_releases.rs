@@ -56,3 +56,8 @@ fn file_4_is_read() {
 fn file_5_with_image_16_is_read() {
     assert_readable("file-5-image-16.checkpoint");
 }
+
+#[test]
+fn file_6_is_read() {
+    assert_readable("file-6.checkpoint");
+}
