@@ -6,6 +6,7 @@
 //! as an order.
 
 mod agenda;
+mod clock_lead;
 mod clone;
 mod command_exit;
 mod core_file;
@@ -206,6 +207,9 @@ impl Tracer {
     fn handle(&mut self, tid: i32, stop: Stop) {
         // Only its end takes a process out of its stop at an execve.
         self.readings.remove(&tid);
+        if matches!(stop, Stop::Signal(libc::SIGTRAP)) {
+            self.attempt(tid, "shift its clock", |tracer| tracer.shift_call(tid));
+        }
         let result = match stop {
             _ if self.is_detaching(tid) => self.detach(tid, stop),
             Stop::Signal(signal) => self.signal(tid, signal),

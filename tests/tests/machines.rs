@@ -56,8 +56,7 @@ fn campaign_jobs_outlive_a_power_cut_and_a_shutdown() {
 
 #[test]
 fn campaign_a_guest_outlasts_a_real_sleep_of_home() {
-    let expected =
-        "since home has slept\nsteps back: 0 memory is whole: True\nstatus 0, pauses: 0\n";
+    let expected = "since home has slept\nsteps back: 0 memory is whole: True\nstatus 0\n";
     run_scenario(&["lid"], &[], &[]).inspect(|said| assert_eq!(said, expected));
 }
 

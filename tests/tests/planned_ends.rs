@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Child;
 
-use homenode_tests::{Case, Running, Way, guest_program};
+use homenode_tests::{Case, Running, Way, check, guest, guest_program, kill_together};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use node::supervisor_process;
@@ -210,7 +210,7 @@ fn a_warning_does_not_end_the_daemon() {
     ends_right(cluster.node(1), job);
 }
 
-/// The fault puts the clocks of other hosts 4 seconds ahead of home's, as a sleep of home does.
+/// The fault puts the clocks of other hosts an hour ahead of home's, as a sleep of home does.
 #[test]
 fn a_guest_whose_home_has_slept_comes_home_with_its_clock_and_without_a_pause() {
     let cluster = Cluster::of(2, "");
@@ -247,4 +247,46 @@ print(time.monotonic() >= last)";
             "{bring}"
         );
     }
+}
+
+#[test]
+fn such_a_guest_keeps_its_clock_when_it_needs_the_kernel_of_home() {
+    let case = guest("clock_lead").env("HOMENODE_FAULT", "awake");
+    check(Way::Elsewhere, &case.may_stay("it calls modify_ldt"));
+}
+
+#[test]
+fn such_a_guest_keeps_its_clock_when_it_continues_from_a_snapshot() {
+    let program = "import os, time
+first = time.monotonic()
+print('ready', flush=True)
+while not os.path.exists('lost'): time.sleep(0.01)
+time.sleep(0.01); print(time.monotonic() > first)";
+    let case = Case::script("python3", program).env("HOMENODE_FAULT", "awake");
+    let running = Running::start(&case.option("--survive"), Way::Elsewhere);
+    running.await_output("ready");
+    kill_together(&running.processes("homenode-runtime"));
+    fs::write(running.work().join("lost"), "").expect("a file of our own");
+    let outcome = running.finish();
+    assert_eq!(outcome.stdout, b"ready\nTrue\n", "{outcome:?}");
+}
+
+#[test]
+fn such_guests_keep_their_clock_when_they_share_memory_and_their_host_shuts_down() {
+    let program = "import mmap, os, time
+memory, first, child = mmap.mmap(-1, 1), time.monotonic(), os.fork()
+if child: print('ready', flush=True)
+while not os.path.exists('gone'): time.sleep(0.01)
+time.sleep(0.01); memory[0] = time.monotonic() > first
+if child: print(time.monotonic() > first, os.wait()[1], memory[0])";
+    let case = Case::script("python3", program).env("HOMENODE_FAULT", "awake");
+    let running = Running::start(&case, Way::Elsewhere);
+    running.await_output("ready");
+    let host = running.processes("homenode-runtime")[0].pid;
+    kill(Pid::from_raw(host), Signal::SIGTERM).expect("a process of one's own");
+    let has_ended = || homenode_tests::Process::read(host).is_none_or(|it| it.state == 'Z');
+    wait_for(has_ended, || "the host does not end".to_owned());
+    fs::write(running.work().join("gone"), "").expect("a file of our own");
+    let outcome = running.finish();
+    assert_eq!(outcome.stdout, b"ready\nTrue 0 1\n", "{outcome:?}");
 }

@@ -57,6 +57,15 @@ impl Unfinished {
         }
     }
 
+    /// Converts the end of a wait to another clock, which is ahead of the former one by `ns`.
+    pub fn shift(&mut self, ns: i64) {
+        if let Rest::Until(end_ns) = &mut self.rest
+            && *end_ns != FOREVER
+        {
+            *end_ns = end_ns.saturating_add_signed(ns);
+        }
+    }
+
     /// Whether it is a wait that has an end.
     pub fn has_deadline(&self) -> bool {
         matches!(self.rest, Rest::Until(deadline_ns) if deadline_ns != FOREVER)
@@ -107,7 +116,7 @@ impl Rest {
 /// the gap before a signal frame.
 pub const SCRATCH_BELOW: u64 = 1024;
 
-fn scratch_below(stack: u64) -> Option<u64> {
+pub(crate) fn scratch_below(stack: u64) -> Option<u64> {
     (stack & !15).checked_sub(SCRATCH_BELOW)
 }
 

@@ -1,5 +1,6 @@
 //! One file for each thing that is read when a process is captured and set when it is restored.
 
+pub mod clock_lead;
 pub mod clocks;
 mod compacted_area;
 pub mod cpu_time;

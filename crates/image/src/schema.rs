@@ -140,14 +140,11 @@ impl Image {
 
     /// Converts the ends of waits to another clock, which is ahead of the former one by `ns`.
     pub fn shift_waits(&mut self, ns: i64) {
-        for thread in &mut self.threads {
-            if let Some(unfinished) = &mut thread.unfinished
-                && let Rest::Until(end_ns) = &mut unfinished.rest
-                && *end_ns != FOREVER
-            {
-                *end_ns = end_ns.saturating_add_signed(ns);
-            }
-        }
+        let waits = self
+            .threads
+            .iter_mut()
+            .filter_map(|thread| thread.unfinished.as_mut());
+        waits.for_each(|wait| wait.shift(ns));
     }
 
     /// Whether pages of this mapping arrive later.

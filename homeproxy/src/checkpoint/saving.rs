@@ -238,6 +238,7 @@ impl Saving {
                 .map(stopped)
                 .collect::<Result<_, _>>()?,
             others: core.pids().filter(|pid| !pids.contains(pid)).collect(),
+            clock_lead: pids.iter().filter_map(|pid| core.clock_lead(*pid)).max(),
         }))
     }
 

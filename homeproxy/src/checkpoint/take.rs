@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use image::Image;
@@ -43,6 +44,8 @@ pub(crate) struct Members {
     pub(crate) stopped: BTreeMap<i32, Stopped>,
     /// Further processes of the job.
     pub(crate) others: Vec<i32>,
+    /// The most by which the CLOCK_MONOTONIC of one at home is ahead of home's.
+    pub(crate) clock_lead: Option<Duration>,
 }
 
 /// A process of a checkpoint.
@@ -83,7 +86,7 @@ pub(super) fn take(
         .values()
         .filter_map(|stopped| match stopped {
             Stopped::Guest(guest) => Some(guest.threads.first()?.deputy.clock.pause()),
-            Stopped::AtHome(_) => None,
+            Stopped::AtHome(_) => members.clock_lead,
         });
     let lead_ns = lead.max().unwrap_or_default().as_nanos() as i64;
     let (clocks, origin) = (
@@ -109,7 +112,10 @@ pub(super) fn take(
     };
     let mut processes = Vec::new();
     for (pid, stat) in &order {
-        let process = taking.process(*pid, stat);
+        let mut process = taking.process(*pid, stat);
+        if let (Ok(process), Some(Stopped::AtHome(_))) = (&mut process, members.stopped.get(pid)) {
+            process.image.shift_waits(lead_ns);
+        }
         processes.push(match *pid == members.first {
             true => process?,
             false => process.with_context(|| format!("process {pid}"))?,

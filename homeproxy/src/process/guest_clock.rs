@@ -1,8 +1,8 @@
 //! The lead of a guest's CLOCK_MONOTONIC. It counts the time in which home sleeps, and home's does not.
 //!
 //! No process of an ordinary user can have other clocks than home's there, but a body can. So such a guest keeps its
-//! lead from host to host, and goes to the near host in place of home. If it needs home's own kernel, it is stopped
-//! there until home's clock has caught up.
+//! lead from host to host, and goes to the near host in place of home. If it needs home's own kernel, the tracer
+//! shifts its calls there.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -26,7 +26,7 @@ fn slept_ns(now: Clocks) -> i64 {
 pub(crate) fn for_guests(is_near: bool) -> Clocks {
     let mut now = Clocks::now();
     if !is_near && protocol::fault_injection::point("awake").is_err() {
-        now.monotonic_ns += 4_000_000_000;
+        now.monotonic_ns += 3_600_000_000_000;
     }
     now
 }
@@ -62,7 +62,7 @@ impl GuestClock {
         Some(lock(&self.seen).monotonic_ns).filter(|seen| *seen > Clocks::now().monotonic_ns)
     }
 
-    /// Checks that the guest can run at home without a long pause.
+    /// Checks that the guest can run at home with home's clock.
     pub(crate) fn check(&self) -> Result<(), Reason> {
         let lead = Duration::from_nanos(
             (slept_ns(Clocks::now()) - self.slept_ns)

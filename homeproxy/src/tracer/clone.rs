@@ -47,8 +47,9 @@ impl Tracer {
                 if pid == child {
                     let of = self.process_of(parent);
                     let bound = self.processes.get(of).and_then(|p| p.bound.clone());
+                    let clock_lead = self.clock_lead(of);
                     if let Some(process) = self.processes.get_mut(child) {
-                        process.bound = bound;
+                        (process.bound, process.clock_lead) = (bound, clock_lead);
                     }
                     self.inherit_postcopy_in(child, of);
                     self.watch_newborn(child, of);

@@ -241,6 +241,11 @@ impl Core {
         self.0.processes.get(pid)?.bound.as_ref()
     }
 
+    /// By how much the CLOCK_MONOTONIC of a process at home is ahead of home's.
+    pub(crate) fn clock_lead(&self, pid: i32) -> Option<std::time::Duration> {
+        self.0.clock_lead(pid)
+    }
+
     /// Lets no process leave home, for this reason; `None` ends that.
     pub(crate) fn keep_all_home(&mut self, reason: Option<Reason>) {
         self.0.curfew = reason;

@@ -3,7 +3,6 @@
 pub(super) mod bound;
 mod groups;
 mod onward;
-mod pause;
 mod postcopy_in;
 mod precopy_in;
 mod precopy_out;

@@ -24,6 +24,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::fmt::Display;
 use std::mem;
 use std::sync::Arc;
+use std::time::Duration;
 
 use image::schema::MemorySettings;
 use reasons::Reason;
@@ -143,6 +144,8 @@ pub(super) struct Process {
     phase: Phase,
     /// Why it has come home last, if that was for a call.
     pub(super) bound: Option<Bound>,
+    /// By how much its CLOCK_MONOTONIC is ahead of home's while it runs there.
+    pub(super) clock_lead: Option<Duration>,
     /// Instructions of its program that processors have refused.
     pub(super) refused: RefusedInstructions,
     /// Why it could not return from its present host, when its registers were last checked.
@@ -175,6 +178,7 @@ impl Process {
             threads: BTreeSet::new(),
             phase,
             bound: None,
+            clock_lead: None,
             refused: RefusedInstructions::default(),
             stranded: None,
             owed_registers: HashMap::new(),
@@ -307,6 +311,7 @@ impl Processes {
             (process.bound, process.can_trace, process.left) = (None, None, None);
             process.refused = RefusedInstructions::default();
             process.amx = 0;
+            process.clock_lead = None;
             process.stranded = None;
             process.tables.executed();
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use image::interrupted_calls::wait_start::Seen;
+use image::process_state::clock_lead::Replaced;
 
 use crate::process::deputy::DeputyThread;
 
@@ -43,6 +44,8 @@ pub(super) struct Tracee {
     pub(super) watched: Option<Watched>,
     /// The failure that its call under way at home reports.
     pub(super) failing: Option<Failing>,
+    /// The argument of its call under way that has been replaced for the lead of its clock.
+    pub(super) shifted: Option<Replaced>,
     /// Whether it is in a call, at home, that returns CPU time.
     pub(super) asks_cpu_time: bool,
 

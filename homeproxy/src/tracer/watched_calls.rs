@@ -51,7 +51,10 @@ impl Tracer {
 
     pub(super) fn is_watched(&self, tid: i32) -> bool {
         let tracee = self.tracees.get(&tid);
-        tracee.is_some_and(|tracee| tracee.thread.is_none() && tracee.watched.is_some())
+        tracee.is_some_and(|tracee| {
+            tracee.thread.is_none()
+                && (tracee.watched.is_some() || self.clock_lead(tracee.pid).is_some())
+        })
     }
 
     /// Handles a stop before or after a checked call, and returns whether it is one. If the thread

@@ -6,6 +6,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use image::process_state::clock_lead::from_timespec;
 use syscalls::memory::GuestMemory;
 use zerocopy::IntoBytes;
 
@@ -73,12 +74,6 @@ fn shift(
         Duration::from_secs(i64::MAX as u64),
     );
     (!trip.contains(&home)).then(|| shifted.clamp(earliest, latest))
-}
-
-fn from_timespec(time: [u64; 2]) -> Option<Duration> {
-    let [seconds, ns] = time.map(u64::cast_signed);
-    (seconds >= 0 && (0..1_000_000_000).contains(&ns))
-        .then(|| Duration::new(seconds as u64, ns as u32))
 }
 
 /// The guest's memory, in which the struct timespec at `at` reads as `deadline`.

@@ -107,8 +107,8 @@ print(time.monotonic() >= before)
 import ctypes; ctypes.CDLL(None).syscall(154, 0, 0, 0)
 print(time.monotonic() >= before)
 END
-        HOMENODE_FAULT=awake mosexec --ssh box --lock python3 clock.py 0 2> said; grep -c 'pauses for' said"#,
-        "True\nTrue\nTrue\nTrue\n1\n",
+        HOMENODE_FAULT=awake mosexec --ssh box --lock python3 clock.py 0"#,
+        "True\nTrue\nTrue\nTrue\n",
     );
 }
 

@@ -49,6 +49,10 @@ const JUMP_BYTES: usize = 13;
 /// redirected, it makes a system call.
 const NOT_REDIRECTED: &str = "__vdso_getrandom";
 
+/// Code that replaces the start of clock_gettime: `xor eax, eax; mov al, 228; syscall; ret`, which no compiler emits.
+/// Functions are aligned to more than its length.
+const CLOCK_CALL: [u8; 7] = [0x31, 0xc0, 0xb0, 0xe4, 0x0f, 0x05, 0xc3];
+
 /// The vDSO of this kernel.
 #[derive(Debug, Clone)]
 pub struct Vdso {
@@ -301,6 +305,38 @@ fn functions(elf: &[u8]) -> Vec<Function<'_>> {
     functions.collect()
 }
 
+/// Makes stopped process `pid` read its clocks by a system call, which its tracer sees.
+///
+/// # Errors
+/// The process has ended, or its vDSO cannot be written.
+pub fn call_for_clocks(pid: i32) -> io::Result<()> {
+    let Some(mapped) = maps::read(pid)?.into_iter().find(|line| line.name == VDSO) else {
+        return Ok(());
+    };
+    let own = Vdso::own()?;
+    let clock = functions(&own.code)
+        .into_iter()
+        .find(|function| function.name == "__vdso_clock_gettime");
+    clock.map_or(Ok(()), |clock| {
+        ptrace::poke(pid, mapped.start + clock.offset as u64, &CLOCK_CALL)
+    })
+}
+
+/// Puts thread `tid` back to the start of [`CLOCK_CALL`], if it has not made that call yet, and returns whether it has
+/// done so. The start of a function is valid in any vDSO, and single steps would hide the call from the tracer.
+fn rewind_clock_call(tid: i32, is_inside: impl Fn(u64) -> bool) -> io::Result<bool> {
+    let regs = ptrace::registers(tid)?;
+    let is_start = |at: &u64| {
+        let mut code = [0; CLOCK_CALL.len()];
+        is_inside(*at) && memory_of(tid)(*at, &mut code) && code == CLOCK_CALL
+    };
+    let starts = [0, 2, 4].map(|done| regs.rip.wrapping_sub(done));
+    match starts.into_iter().find(is_start) {
+        Some(rip) => ptrace::set_registers(tid, &Registers { rip, ..regs }).map(|()| true),
+        None => Ok(false),
+    }
+}
+
 /// Lets stopped thread `tid` of process `pid`, whose mappings are `lines`, return from the vDSO:
 /// where the process resumes the vDSO may be another one.
 ///
@@ -313,6 +349,9 @@ pub(crate) fn leave(pid: i32, tid: i32, lines: &[Line]) -> Result<Stepped, Image
         parts.any(|line| line.start <= rip && rip < line.end)
     };
     let doing = "let a thread leave the vDSO";
+    if rewind_clock_call(tid, is_inside).map_err(ImageError::step(doing, tid))? {
+        return Ok(Stepped::default());
+    }
     step_out(pid, tid, doing, is_inside, |regs| way_out(tid, lines, regs))
 }
 

@@ -38,7 +38,7 @@ impl Bound {
         // As long as the way there and back: otherwise a large process would do nothing but move, and never seem to return soon.
         let stay = stay.max(took * 2).min(STAY_MAX);
         let lasts = matches!(&reason, Reason::Called(call) if call.is_for_good())
-            || matches!(reason, Reason::HostLimit(_));
+            || matches!(reason, Reason::HostLimit(_) | Reason::ClockAhead(_));
         Bound {
             reason,
             until: (!lasts).then(|| now + stay),

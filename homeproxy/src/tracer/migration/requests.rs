@@ -46,7 +46,7 @@ impl Tracer {
         }
     }
 
-    /// Returns the near host, if guest `pid` would have to [pause](super::pause) at home. A checkpoint needs it at
+    /// Returns the near host, if guest `pid` would have a [clock lead](crate::tracer::clock_lead) at home. A checkpoint needs it at
     /// home.
     pub(in crate::tracer) fn home_for_clock(&self, pid: i32) -> Option<Destination> {
         let is_ahead = self.deputy(pid)?.clock.check().is_err() && self.curfew.is_none();

@@ -141,7 +141,7 @@ impl Tracer {
             }
             return self.migrate_onward(all.remove(0), &to, &threads[0], mailboxes.remove(0));
         }
-        // On the way through home they would have to pause.
+        // With such a clock they could not leave home again.
         if to.is_some()
             && let Err(why) = all
                 .iter()
@@ -426,7 +426,7 @@ impl Tracer {
             tid: thread.tid,
             rest: thread.unfinished,
         });
-        self.resume_after_pause(pid, deputy.clock.pause(), held.collect(), joined);
+        self.resume_with_clock(pid, deputy.clock.pause(), held.collect(), joined);
     }
 
     /// Restores memory and state of a process, with the memory that it shares. Returns what serves

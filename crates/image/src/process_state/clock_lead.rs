@@ -1,0 +1,129 @@
+//! Gives a traced process a CLOCK_MONOTONIC that is ahead of its kernel's, as a time namespace would. Only root can
+//! move a process into one.
+
+use std::io;
+use std::time::Duration;
+
+use sys::proc_text::{self, status_field};
+use sys::ptrace::{self, Registers};
+use sys::vm;
+use zerocopy::IntoBytes;
+
+use crate::interrupted_calls::{arguments, memory_of, scratch_below, set_arguments};
+
+/// The clocks that have the lead, time_namespaces(7).
+const MONOTONIC: [i32; 3] = [
+    libc::CLOCK_MONOTONIC,
+    libc::CLOCK_MONOTONIC_RAW,
+    libc::CLOCK_MONOTONIC_COARSE,
+];
+/// Number of futex_wait(2), which `libc` lacks.
+const SYS_FUTEX_WAIT: i64 = 455;
+
+/// An argument of a call under way that points to our copy of its deadline.
+pub struct Replaced {
+    index: usize,
+    own: u64,
+}
+
+impl Replaced {
+    /// Restores the argument of thread `tid`, which is stopped behind the call.
+    ///
+    /// # Errors
+    /// The thread has ended.
+    pub fn put_back(self, tid: i32) -> io::Result<()> {
+        set_argument(tid, ptrace::registers(tid)?, self.index, self.own)
+    }
+}
+
+fn set_argument(tid: i32, mut regs: Registers, index: usize, value: u64) -> io::Result<()> {
+    let mut args = arguments(&regs);
+    args[index] = value;
+    set_arguments(&mut regs, &args);
+    ptrace::set_registers(tid, &regs)
+}
+
+/// Takes `lead` off the deadline of the call before which thread `tid` is stopped, or adds it to the time that the call
+/// behind it has read.
+///
+/// # Errors
+/// The thread has ended.
+pub fn shift(tid: i32, lead: Duration) -> io::Result<Option<Replaced>> {
+    let regs = ptrace::registers(tid)?;
+    let (nr, args, read) = (regs.orig_rax as i64, arguments(&regs), memory_of(tid));
+    // struct itimerspec, whose second half is a struct timespec.
+    let mut times = [[0u64; 2]; 2];
+    if regs.rax as i64 != -i64::from(libc::ENOSYS) {
+        if (nr, regs.rax) == (libc::SYS_clock_gettime, 0)
+            && MONOTONIC.contains(&(args[0] as i32))
+            && read(args[1], times[1].as_mut_bytes())
+            && let Some(now) = from_timespec(times[1])
+        {
+            // EFAULT: another thread has unmapped it.
+            let _ = vm::write(tid, args[1], to_timespec(now + lead).as_bytes());
+        }
+        return Ok(None);
+    }
+    let Some((index, _)) = deadline(tid, nr, &args).filter(|(_, clock)| MONOTONIC.contains(clock))
+    else {
+        return Ok(None);
+    };
+    let is_timer = [libc::SYS_timerfd_settime, libc::SYS_timer_settime].contains(&nr);
+    let first = usize::from(!is_timer);
+    let is_read = read(args[index], times[first..].as_mut_bytes());
+    // The kernel reports a wrong time itself. Zero disarms a timer.
+    let Some(time) = from_timespec(times[1]).filter(|time| is_read && !time.is_zero()) else {
+        return Ok(None);
+    };
+    times[1] = to_timespec(time.saturating_sub(lead).max(Duration::from_nanos(1)));
+    let bytes = times[first..].as_bytes();
+    let is_put = |at: &u64| vm::write(tid, *at, bytes).is_ok_and(|done| done == bytes.len());
+    let Some(copy) = scratch_below(regs.rsp).filter(is_put) else {
+        return Ok(None);
+    };
+    set_argument(tid, regs, index, copy)?;
+    let own = args[index];
+    Ok(Some(Replaced { index, own }))
+}
+
+/// Returns which argument of a call of thread `tid` points to an absolute time, and the clock of that time.
+fn deadline(tid: i32, nr: i64, args: &[u64; 6]) -> Option<(usize, i32)> {
+    let ints = args.map(|arg| arg as i32);
+    // TFD_TIMER_ABSTIME is the same flag.
+    let is_absolute = ints[1] & libc::TIMER_ABSTIME != 0;
+    let futex_waits = [
+        libc::FUTEX_WAIT_BITSET,
+        libc::FUTEX_WAIT_REQUEUE_PI,
+        libc::FUTEX_LOCK_PI2,
+    ];
+    match nr {
+        // With FUTEX_CLOCK_REALTIME it is none of them.
+        libc::SYS_futex if futex_waits.contains(&(ints[1] & !libc::FUTEX_PRIVATE_FLAG)) => {
+            Some((3, libc::CLOCK_MONOTONIC))
+        }
+        libc::SYS_futex_waitv => Some((3, ints[4])),
+        SYS_FUTEX_WAIT => Some((4, ints[5])),
+        libc::SYS_clock_nanosleep if is_absolute => Some((2, ints[0])),
+        libc::SYS_timerfd_settime if is_absolute => {
+            let about = proc_text::read(format!("/proc/{tid}/fdinfo/{}", ints[0])).ok()?;
+            Some((2, status_field(&about, "clockid:")?.parse().ok()?))
+        }
+        libc::SYS_timer_settime if is_absolute => {
+            let timers = format!("\n{}", proc_text::read(format!("/proc/{tid}/timers")).ok()?);
+            let (_, about) = timers.split_once(&format!("\nID: {}\n", ints[0]))?;
+            Some((2, status_field(about, "ClockID:")?.parse().ok()?))
+        }
+        _ => None,
+    }
+}
+
+/// Returns the time in a `struct timespec`, if that is valid.
+pub fn from_timespec(time: [u64; 2]) -> Option<Duration> {
+    let [seconds, ns] = time.map(u64::cast_signed);
+    (seconds >= 0 && (0..1_000_000_000).contains(&ns))
+        .then(|| Duration::new(seconds as u64, ns as u32))
+}
+
+fn to_timespec(time: Duration) -> [u64; 2] {
+    [time.as_secs(), time.subsec_nanos().into()]
+}
