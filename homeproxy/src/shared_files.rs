@@ -16,15 +16,16 @@
 //! current and, if that is no guest of the same host, until all guests are home.
 //!
 //! [`object`] has the files themselves, [`other_users`] who else uses them, [`calls`] what guests do to them by
-//! calls, [`admission`] who may map them, [`attachers`] who does so at home, [`segments`] what is different
-//! for segments. [`paged`] and [`paged_calls`] have what is different where guests of several hosts share an
-//! object, [`rollback`] what a recovery takes back.
+//! calls, [`admission`] who may map them, [`outsiders`] which of them stay at home, [`attachers`] who maps them there,
+//! [`segments`] what is different for segments. [`paged`] and [`paged_calls`] have what is different where guests of
+//! several hosts share an object, [`rollback`] what a recovery takes back.
 
 mod admission;
 pub(crate) mod attachers;
 mod calls;
 mod object;
 pub(crate) mod other_users;
+mod outsiders;
 pub(crate) mod paged;
 mod paged_calls;
 mod rollback;
@@ -474,6 +475,11 @@ mod tests {
         Arc::new(SharedFiles::new(&deputies, &inbox, || (), true))
     }
 
+    /// Returns a file that guests may write.
+    fn own_file() -> tempfile::NamedTempFile {
+        tempfile::NamedTempFile::with_prefix_in("psm_", "/dev/shm").unwrap()
+    }
+
     fn host(number: u64) -> Arc<Host> {
         Arc::new(Host::new(2, &Nodes::Private(3), number).unwrap())
     }
@@ -492,7 +498,7 @@ mod tests {
     #[test]
     fn a_host_writes_a_file_only_if_a_guest_may() {
         let (files, host, other) = (shared_files(), host(1), host(2));
-        let both = tempfile::NamedTempFile::new().unwrap();
+        let both = own_file();
         fs::write(both.path(), "abcd").unwrap();
         let reader = File::open(both.path()).unwrap();
         let written = FromHost::Written(Changes::between(0, b"abcd", b"Xbcd").unwrap());
@@ -513,7 +519,7 @@ mod tests {
     #[test]
     fn only_all_users_of_a_file_take_their_writes_back() {
         let (files, host) = (shared_files(), host(1));
-        let file = tempfile::NamedTempFile::new().unwrap();
+        let file = own_file();
         fs::write(file.path(), "abcd").unwrap();
         let (wanted, first) = (Wanted::File(file.as_file()), mapper(&host));
         let number = files.share(wanted, true, &first, &[]).unwrap();
@@ -535,7 +541,7 @@ mod tests {
     #[test]
     fn a_file_that_grows_beyond_all_memory_is_not_read_whole() {
         let (files, host) = (shared_files(), host(1));
-        let file = tempfile::NamedTempFile::new().unwrap();
+        let file = own_file();
         let mapper = mapper(&host);
         file.as_file().set_len(4096).unwrap();
         files
@@ -552,7 +558,7 @@ mod tests {
     #[test]
     fn a_host_learns_the_contents_only_after_the_file_itself() {
         let (files, host) = (shared_files(), host(1));
-        let file = tempfile::NamedTempFile::new().unwrap();
+        let file = own_file();
         fs::write(file.path(), "abcd").unwrap();
         let (wanted, mapper) = (Wanted::File(file.as_file()), mapper(&host));
         let object = files.file_object(file.as_file(), true, &mapper, &[]);

@@ -126,11 +126,21 @@ impl Case {
         self
     }
 
-    /// A variable of the environment, beside `PATH`, `HOME`, `TMPDIR`, `LANG` and `XDG_RUNTIME_DIR`.
+    /// A variable of the environment, beside `PATH`, `HOME`, `TMPDIR`, `LANG` and `XDG_RUNTIME_DIR`. Faults add up.
     #[must_use]
     pub fn env(mut self, name: &str, value: &str) -> Self {
-        self.environment.push((name.into(), value.into()));
+        let mut known = self.environment.iter_mut();
+        match known.find(|(own, _)| own == name && name == "HOMENODE_FAULT") {
+            Some((_, faults)) => faults.push(format!(",{value}")),
+            None => self.environment.push((name.into(), value.into())),
+        }
         self
+    }
+
+    /// Lets guests write memory that has a public name or a key, as they do a pool's. That would keep them at home.
+    #[must_use]
+    pub fn without_outsiders(self) -> Self {
+        self.env("HOMENODE_FAULT", "outsiders")
     }
 
     /// Fills the working directory before each run.

@@ -32,13 +32,22 @@ const NEED_HOME: &[(&str, &str)] = &[
     ),
 ];
 
+/// Programs that write memory which processes outside the job could find. Their cases are
+/// [without outsiders](Case::without_outsiders).
+pub const FINDABLE: &str = "apart_causality apart_killed_moving apart_latecomer apart_mappings locks_mapped \
+    paths_change segments shared_come_and_go shared_duplicate shared_files shared_group shared_memory shared_news \
+    shared_turns survive_chain vfork_waits";
+
 /// The case of the guest program `guests/NAME.c`: it prints `OK NAME` and exits with 0.
 ///
 /// # Panics
 /// If it cannot be built; with the compiler's message.
 #[must_use]
 pub fn guest(name: &str) -> Case {
-    let case = Case::new([guest_program(name)]).says(&format!("OK {name}\n"));
+    let mut case = Case::new([guest_program(name)]).says(&format!("OK {name}\n"));
+    if FINDABLE.split(' ').any(|own| own == name) {
+        case = case.without_outsiders();
+    }
     match NEED_HOME
         .iter()
         .find(|(names, _)| names.split(' ').any(|own| own == name))

@@ -29,7 +29,7 @@ fn cost(cluster: &Cluster, job: &str) -> Cost {
     let counts = in_work(
         cluster,
         &format!(
-            r#"mosexec --report {job} 2> report || {{ cat report; false; }}
+            r#"HOMENODE_FAULT=outsiders mosexec --report {job} 2> report || {{ cat report; false; }}
         sed -n 's/.*round trips: //p' report
         awk '$2 == "carried" {{ print $3 $4 }}' report | numfmt --from auto --suffix B | tr -d B"#
         ),
@@ -121,7 +121,7 @@ fn a_file_is_compressed_on_a_slow_link_however_it_is_written() {
     ] {
         let script = format!(
             r#"rm -f output
-            mosexec --report --on n2 --lock /usr/bin/python3 -c 'import mmap, os
+            HOMENODE_FAULT=outsiders mosexec --report --on n2 --lock /usr/bin/python3 -c 'import mmap, os
 data, fd = b"y\n" * (3 << 20), os.open("output", os.O_RDWR | os.O_CREAT)
 {writes}' 2> report
             yes | head -c 6M | cmp - output

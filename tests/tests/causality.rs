@@ -77,7 +77,8 @@ fn hand_over(seed: u32, steps: u32, faults: &str, survives: bool) {
             "MIGRATE",
             &mosexec().with_file_name("migrate").to_string_lossy(),
         )
-        .env("HOMENODE_FAULT", faults);
+        .env("HOMENODE_FAULT", faults)
+        .without_outsiders();
     if survives {
         case = case.option("--survive");
     }

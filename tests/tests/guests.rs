@@ -2,7 +2,7 @@
 //!
 //! One alone: `./test.sh elsewhere::pipe_large`.
 
-use homenode_tests::{Way, check, guest, guest_names};
+use homenode_tests::{Case, FINDABLE, Way, check, guest, guest_names, guest_program};
 
 /// Guests that cannot show what a way claims, each with the reason.
 const STAYING: &[(&str, Way, &str)] = &[];
@@ -97,6 +97,7 @@ fn every_guest_program_is_listed() {
     names.retain(|name| name != "clock_jumps" && !name.starts_with("apart_"));
     names.retain(|name| {
         ![
+            "clock_lead",
             "cpuid_beside_fault",
             "handovers",
             "interrupted_calls",
@@ -105,11 +106,20 @@ fn every_guest_program_is_listed() {
             "stolen_signal",
             "moved_wait",
             "outgrown",
+            "outsider",
             "survive_chain",
         ]
         .contains(&name.as_str())
     });
     assert_eq!(names, listed);
+}
+
+#[test]
+fn programs_whose_memory_outsiders_can_find_are_right_by_default() {
+    for name in FINDABLE.split(' ').filter(|name| LISTED.contains(name)) {
+        let case = Case::new([guest_program(name)]).may_stay("outsiders can find its memory");
+        check(Way::Elsewhere, &case.says(&format!("OK {name}\n")));
+    }
 }
 
 /// The home proxy cannot raise the limit that keeps the program at home, even if it is root's.

@@ -59,6 +59,68 @@ fn semaphores_work_between_a_guest_and_others() {
     }
 }
 
+/// The guest adds without a call while a process outside the job begins to do so. `reason`: why it runs at home then.
+fn no_addition_of_an_outsider_is_lost(memory: &str, reason: &str) {
+    let script = format!("mkfifo told; $other outside {memory} & \"$@\" && wait $!");
+    let outcome = told(halves("outsider", &["inside", memory], &script));
+    assert_eq!(outcome.stdout, b"lost: 0\n", "{outcome:?}");
+    assert!(stderr(&outcome).contains(reason), "{outcome:?}");
+}
+
+#[test]
+fn a_file_with_a_name_is_written_at_home() {
+    no_addition_of_an_outsider_is_lost("file", "can find it by its name");
+}
+
+#[test]
+fn a_segment_with_a_key_is_written_at_home() {
+    no_addition_of_an_outsider_is_lost("segment", "can find it by its key");
+}
+
+#[test]
+fn guests_are_home_before_an_outsider_gets_their_descriptor() {
+    no_addition_of_an_outsider_is_lost("passed", "may pass");
+}
+
+#[test]
+fn guests_are_home_before_their_file_gets_a_name() {
+    no_addition_of_an_outsider_is_lost("linked", "may pass");
+}
+
+#[test]
+fn guests_are_home_before_their_semaphore_gets_a_public_name() {
+    let script = "import ctypes, os
+libc, name = ctypes.CDLL(None), b'/%06d' % (os.getpid() % 10**6)
+assert libc.sem_open(name, os.O_CREAT, 0o600, 0); libc.sem_unlink(name)";
+    let outcome = told(Case::script("python3", script));
+    assert!(stderr(&outcome).contains("may pass"), "{outcome:?}");
+}
+
+#[test]
+fn a_process_does_not_leave_with_memory_that_outsiders_can_find() {
+    let script = "import mmap, os, subprocess
+def move(to): return subprocess.run([os.environ['MIGRATE'], str(os.getpid()), to]).returncode == 0
+assert move('home')
+file = open('file', 'w+b'); file.truncate(9); memory = mmap.mmap(file.fileno(), 9)
+print(move('2')); os.remove('file'); print(move('2'))";
+    let migrate = homenode_tests::mosexec().with_file_name("migrate");
+    let case = Case::script("python3", script).env("MIGRATE", &migrate.to_string_lossy());
+    let outcome = Running::start(&case, Way::Elsewhere).finish();
+    assert_eq!(outcome.stdout, b"False\nTrue\n", "{outcome:?}");
+}
+
+#[test]
+fn memory_of_pools_and_of_linkers_stays_away() {
+    let script = "import multiprocessing as mp, multiprocessing.shared_memory as shm, subprocess
+memory = shm.SharedMemory(create=True, size=9); again = shm.SharedMemory(memory.name)
+locks = [mp.get_context(method).Lock() for method in ('fork', 'spawn')]
+memory.unlink()
+subprocess.run('echo \"int main() {}\" | gcc -fuse-ld=gold -xc - && ./a.out', shell=True, check=True)";
+    let outcome = told(Case::script("python3", script));
+    assert_eq!(outcome.status.as_shell(), 0, "{outcome:?}");
+    assert!(!stderr(&outcome).contains("moved home"), "{outcome:?}");
+}
+
 #[test]
 fn a_file_grows_beyond_what_guests_may_share() {
     let script = "import mmap, os\n\
@@ -68,7 +130,10 @@ fn a_file_grows_beyond_what_guests_may_share() {
                   last = mmap.mmap(file.fileno(), 4096, offset=(1 << 40) - 4096); last[5] = 8\n\
                   print(os.pread(file.fileno(), 1, 0), os.pread(file.fileno(), 1, (1 << 40) - 4091))\n\
                   os.remove('file')";
-    check(Way::Elsewhere, &Case::script("python3", script));
+    check(
+        Way::Elsewhere,
+        &Case::script("python3", script).without_outsiders(),
+    );
 }
 
 /// Runs a case on node 2 and returns how it ends, with all that is said about moves.
@@ -97,7 +162,11 @@ fn on_small_disk(bytes: u32, then: &str) -> Option<Outcome> {
     let around = "exec unshare --mount bash -c '
                       mount -t tmpfs -o size=1m --mkdir none /tmp/mnt || exit 99
                       ulimit -c 0; \"$@\"; echo $?; ls /tmp/mnt' bash \"$@\"";
-    Some(told(Case::script("python3", &script).around(around)))
+    Some(told(
+        Case::script("python3", &script)
+            .around(around)
+            .without_outsiders(),
+    ))
 }
 
 const STORES: &str = "for at in range(0, len(memory), 4096): memory[at] = 1";
@@ -146,7 +215,9 @@ fn another_process_cuts_the_file() {
                   print('ended by signal', os.WTERMSIG(os.waitpid(child, 0)[1]))";
     let around = "\"$@\" & until [ -e ready ]; do sleep 0.01; done
                   truncate -s 100 file; touch cut; wait $!";
-    let case = Case::script("python3", script).around(around);
+    let case = Case::script("python3", script)
+        .around(around)
+        .without_outsiders();
     check(Way::Elsewhere, &case.says("ended by signal 7"));
 }
 
@@ -165,7 +236,11 @@ fn others_open_the_file_all_the_time() {
                   print(sum(memory)); open('over', 'w')";
     let around = "\"$@\" & until [ -e ready ]; do sleep 0.01; done
                   until [ -e over ]; do cat file > /dev/null; sleep 0.01; done; wait $!";
-    let outcome = told(Case::script("python3", script).around(around));
+    let outcome = told(
+        Case::script("python3", script)
+            .around(around)
+            .without_outsiders(),
+    );
     assert_eq!(String::from_utf8_lossy(&outcome.stdout), "3000\n");
     let said = stderr(&outcome);
     let expected = "moved home: a process at home opens";
@@ -196,7 +271,7 @@ threading.Thread(target=write, args=(mmap.mmap(file.fileno(), 9), children[0])).
 ctypes.CDLL(None).pthread_exit(0)"#;
     let program = homenode_tests::mosexec().with_file_name("migrate");
     let case = Case::script("python3", script).env("MIGRATE", &program.to_string_lossy());
-    let case = case.env("HOMENODE_FAULT", "pinning");
+    let case = case.env("HOMENODE_FAULT", "pinning").without_outsiders();
     let outcome = Running::start(&case.around(r#""$@" 2> log | cat"#), Way::Elsewhere).finish();
     assert_eq!(
         String::from_utf8_lossy(&outcome.stdout),
@@ -229,7 +304,7 @@ fn the_user_learns_what_a_lost_host_had_not_sent() {
                   file = open('counters', 'w+b'); file.truncate(8192)\n\
                   memory = mmap.mmap(file.fileno(), 8192)\n\
                   print('ready', flush=True); memory[0] = 1; time.sleep(300)";
-    let case = Case::script("python3", script);
+    let case = Case::script("python3", script).without_outsiders();
     let running = Running::start(&case, Way::Elsewhere);
     running.await_output("ready");
     kill_together(&running.processes("homenode-runtime"));

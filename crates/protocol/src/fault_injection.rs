@@ -51,7 +51,7 @@ pub const POINTS: &[&str] = &[
     // The processors of a host can do more than home's: it answers the CPUID of its guests.
     "same-processor",
     //
-    // Home stays awake: the monotonic clock of its guests is ahead, as after a sleep.
+    // Home stays awake: the monotonic clock of its guests is ahead, as after a sleep of an hour.
     "awake",
     //
     // A host makes CPUID fault: it patches code instead.
@@ -65,6 +65,9 @@ pub const POINTS: &[&str] = &[
     //
     // A guest migrates home before it becomes unable to move: it stays on its host.
     "pinning",
+    //
+    // Processes outside the job can find memory by its name or key: guests write it all the same.
+    "outsiders",
     //
     // Guard pages at a host: its kernel has none.
     "guard-pages",

@@ -70,7 +70,7 @@ reasons! {
     NodeStarting(node: String) => Transient, OTHER, "node {node} is starting";
     NodeSilent(node: String) => Transient, "silent-host", "node {node} does not answer, and the job waits for it";
     HostLimit(limit: String) => Lasting, "host-limit", "it was near its host's limit of {limit}";
-    ClockAhead(seconds: u64) => Lasting, "clock", "its monotonic clock is {seconds} s ahead, since home has slept, and it would have to pause for that long";
+    ClockAhead(seconds: u64) => Lasting, "clock", "its monotonic clock is {seconds} s ahead, since home has slept";
     NodeClosing(node: String) => Transient, "no-host", "node {node} sends its guests away";
     NodeUnable(node: String, why: String) => Transient, "no-host", "node {node} cannot take guests: {why}";
     NodeLost(node: String, why: String) => Transient, OTHER, "node {node} is lost ({why})";
@@ -167,7 +167,7 @@ reasons! {
     MappedFileChanged(path: String) => Lasting, OTHER, "{path} has changed since it was mapped";
     OpenedAtHome(path: String) => Lasting, "shared-file", "a process at home opens {path}";
     OpenAtHome(pid: i32, path: String) => Lasting, OTHER, "process {pid} at home has {path} open";
-    PassedOn(pid: i32, path: String) => Lasting, OTHER, "process {pid} may have passed {path} on";
+    PassedOn(pid: i32, path: String) => Lasting, OTHER, "process {pid} may pass {path} on";
     MappedAtHome(pid: i32, path: String) => Lasting, OTHER, "process {pid} maps {path} at home";
     MappedOn(node: String) => Lasting, OTHER, "processes on node {node} have it mapped, too";
 

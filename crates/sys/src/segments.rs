@@ -155,6 +155,11 @@ pub fn remove(id: i32) -> io::Result<()> {
     crate::check(unsafe { libc::syscall(libc::SYS_shmctl, id, libc::IPC_RMID, 0) }).map(drop)
 }
 
+/// Whether shmget(2) finds segment `id` by a key; also if that is not known. A removed one has none.
+pub fn has_key(id: i32) -> bool {
+    describe(id).map_or(true, |found| found.key != libc::IPC_PRIVATE)
+}
+
 /// Whether any segment has pages in swap space; also if that is not known.
 fn is_any_swapped() -> bool {
     /// `struct shm_info`: the fourth word is the number of pages in swap space.
@@ -171,6 +176,7 @@ fn own_pid() -> i32 {
 
 /// Parts of `struct shmid_ds`.
 struct Description {
+    key: i32,
     bytes: u64,
     count: u64,
     /// Process that was the last to attach or detach it.
@@ -185,6 +191,7 @@ fn describe(id: i32) -> io::Result<Description> {
     let ret = unsafe { libc::syscall(libc::SYS_shmctl, id, libc::IPC_STAT, found.as_mut_ptr()) };
     crate::check(ret)?;
     Ok(Description {
+        key: found[0] as i32,
         bytes: found[6],
         count: found[11],
         last: (found[10] >> 32) as i32,

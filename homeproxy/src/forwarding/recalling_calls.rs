@@ -3,6 +3,7 @@
 //! | call | needs at home |
 //! |---|---|
 //! | one that seals a [memfd](crate::file_facts::memfds) against writing | the guests that may write it through a mapping |
+//! | one that [exposes](crate::shared_files::SharedFiles::exposed_by) a shared file | the guests that have it mapped, if they can move |
 //! | any with a path through `/proc/PID/map_files` | that process: its deputy has other mappings |
 
 use std::ffi::OsStr;
@@ -47,24 +48,31 @@ pub(super) fn wait(
             job,
             (thread, request),
             writers,
-            (Reason::Sealing, libc::EBUSY),
+            (Reason::Sealing, Some(libc::EBUSY)),
         );
+    }
+    for (number, why) in job.mapped.shared.exposed_by(call, thread.deputy.pid) {
+        let users = || job.mapped.shared.users_of(number);
+        if let Some(result) = recall(job, (thread, request), users, (why, None)) {
+            return Some(result);
+        }
     }
     let pid = owner_of_map_files(thread, call)?;
     recall(
         job,
         (thread, request),
         || vec![pid],
-        (Reason::MapFiles, libc::ENOSYS),
+        (Reason::MapFiles, Some(libc::ENOSYS)),
     )
 }
 
-/// Waits until none of the `needed` processes is a guest. If one has to stay on its host, the call fails with `errno`.
+/// Waits until none of the `needed` processes is a guest. If one has to stay on its host, the call fails with `errno`,
+/// or is executed without one.
 fn recall(
     job: &Job,
     (thread, request): (&DeputyThread, u64),
     needed: impl Fn() -> Vec<i32>,
-    (why, errno): (Reason, i32),
+    (why, errno): (Reason, Option<i32>),
 ) -> Option<i64> {
     let (since, mut recalled) = (Instant::now(), None::<Instant>);
     loop {
@@ -84,6 +92,7 @@ fn recall(
         }
         for guest in &guests {
             if let Some(reason) = obstacle(job, guest, since) {
+                let errno = errno?;
                 let (caller, pid) = (thread.deputy.pid, guest.pid);
                 let text = format!(
                     "a call of process {caller} fails: process {pid} has to move home, since {why}, but {reason} \

@@ -12,6 +12,7 @@ use reasons::Reason;
 use sys::thread::lock;
 
 use super::object::{Keeper, Object, Origin, State};
+use super::outsiders;
 use super::{BYTES_MAX, FILES_MAX, Mapper, SharedFiles, Wanted, link_to, open_again, unshareable};
 use crate::file_facts::file_systems::{has_room_for_holes, is_local};
 use crate::file_facts::memfds;
@@ -35,6 +36,11 @@ impl SharedFiles {
         let _adding = lock(&self.adding);
         if let Wanted::File(file) = wanted {
             memfds::check_sharing(file, is_written).map_err(Reason::Unshareable)?;
+        }
+        if is_written && let Err(why) = outsiders::check(wanted, by.pid) {
+            let known = lock(&self.state).number_of(wanted);
+            known.inspect(|number| self.recall(*number, &why));
+            return Err(why);
         }
         let mut state = lock(&self.state);
         let known = state.number_of(wanted);

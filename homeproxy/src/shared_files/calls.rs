@@ -48,7 +48,7 @@ impl SharedFiles {
 }
 
 /// Whether a call may send descriptors to another process.
-fn passes_descriptors(call: &WireCall<'_>) -> bool {
+pub(super) fn passes_descriptors(call: &WireCall<'_>) -> bool {
     /// Offset of `msg_controllen` in `struct msghdr`.
     const LENGTH_AT: usize = 40;
     let sends = [libc::SYS_sendmsg, libc::SYS_sendmmsg].contains(&i64::from(call.nr));

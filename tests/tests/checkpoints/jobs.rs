@@ -41,6 +41,7 @@ fn case(script: &str) -> Case {
     Case::script("bash", &format!("{PRELUDE}{script}"))
         .env("PROGRAMS", &programs.to_string_lossy())
         .env("TREE", &guest_program("checkpoint_tree").to_string_lossy())
+        .without_outsiders()
 }
 
 fn ends_well(running: Running) {
@@ -163,7 +164,7 @@ END
         export SEMAPHORE=/homenode-test-$$
         for options in --lock --survive; do
             rm -f out over counts
-            start env HOMENODE_FAULT=restore mosexec $options --embedded 2 --on 2 -- python3 shared.py
+            start env HOMENODE_FAULT=restore,outsiders mosexec $options --embedded 2 --on 2 -- python3 shared.py
             await '[ -e counts ]'
             migrate $job checkpoint saved
             migrate $job checkpoint saved

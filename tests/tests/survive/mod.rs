@@ -287,7 +287,7 @@ while not os.path.exists('over'):
 print(counter[0] == own)"
     );
     let case = surviving(["python3", "-BS", "-c", &program]).around(WITH_FULL);
-    let output = continued(&case, |running, cut| {
+    let output = continued(&case.without_outsiders(), |running, cut| {
         wait_for(|| shown(running) >= 3, || "it does not count".to_owned());
         cut();
     });
@@ -326,7 +326,11 @@ os.mkdir('once')
 memory[0] += 1
 os._exit(memory[0])";
     let case = surviving(["python3", "-BS", "-c", program]).around(WITH_FULL);
-    let outcome = Running::start(&case.env("HOMENODE_FAULT", "unused:1"), Way::Elsewhere).finish();
+    let outcome = Running::start(
+        &case.env("HOMENODE_FAULT", "outsiders,unused:1"),
+        Way::Elsewhere,
+    )
+    .finish();
     let said = String::from_utf8_lossy(&outcome.stderr);
     assert!(said.contains("from its snapshot"), "{said}");
     assert_eq!(outcome.status.as_shell(), i32::from(b'1'), "{said}");
