@@ -74,6 +74,9 @@ static void on_alarm(int signal)
 
 int main(void)
 {
+    /* Timers are at home, also while it is a guest. */
+    wait_for_timers(CLOCK_MONOTONIC);
+    wait_for_timers(CLOCK_BOOTTIME);
     pthread_t threads[3];
     EQUAL(pthread_create(&threads[0], NULL, sleep_until, (void *)1500), 0);
     EQUAL(pthread_create(&threads[1], NULL, sleep_for, (void *)1500), 0);

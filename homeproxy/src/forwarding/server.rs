@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use image::deputy::GEOMETRY;
+use image::process_state::clock_lead;
 use protocol::messages::calls::{Binding, NOTES_FILTER, ResultFlags, ResultHeader};
 use protocol::messages::calls::{EXECUTED, GONE};
 use protocol::messages::fixed::Number;
@@ -224,6 +225,7 @@ impl Server<'_> {
             }
             let base = thread.place.address + mailbox.data_offset();
             let args = call.place(mailbox.data(), base);
+            clock_lead::shift_timer(thread.tid, call.nr.into(), &call.args, mailbox.data());
             let nr = u64::from(call.nr);
             let mut batch: Batch = smallvec![Call { nr, args }];
             batch.extend(procfs::probe(call, base));

@@ -2,11 +2,12 @@
 //! mq_timedsend(3) and mq_timedreceive(3).
 //!
 //! A guest computes that time from the CLOCK_REALTIME of its host. Where home's clock differs, the
-//! deadline is shifted by the difference.
+//! deadline is shifted by the difference. Home shifts a monotonic deadline itself, if it has slept.
 
 use std::time::{Duration, SystemTime};
 
-use image::process_state::clock_lead::from_timespec;
+use image::process_state::clock_lead::{GUEST_CLOCK, TIMERS, from_timespec};
+use image::process_state::clocks::Clocks;
 use syscalls::memory::GuestMemory;
 use zerocopy::IntoBytes;
 
@@ -21,13 +22,19 @@ use crate::own_calls::CLOCK;
 const TIME_OF_DAY_MIN: Duration = Duration::from_secs(1_000_000_000);
 
 pub(super) fn wait(worker: &mut Worker, call: Syscall) -> Verdict {
-    let (thread, row, args) = (call.thread, call.row, call.args);
+    let (thread, row, mut args) = (call.thread, call.row, *call.args);
     let at = match i64::from(row.nr) {
         libc::SYS_mq_timedsend | libc::SYS_mq_timedreceive => args[4],
         // `it_value` of struct itimerspec. TFD_TIMER_ABSTIME is the same flag.
         _ if args[1] & libc::TIMER_ABSTIME as u64 != 0 => args[2].wrapping_add(16),
         _ => 0,
     };
+    if at != 0 && TIMERS.contains(&row.nr.into()) {
+        // An error means that the body has ended.
+        let clocks = Clocks::now() + Clocks::ahead_in(thread.outer.raw()).unwrap_or_default();
+        args[GUEST_CLOCK] = clocks.monotonic_ns as u64;
+    }
+    let args = &args;
     match at_home(worker, thread, at) {
         Some(deadline) => {
             let memory = Shifted {

@@ -7,9 +7,10 @@ use std::time::Duration;
 use sys::proc_text::{self, status_field};
 use sys::ptrace::{self, Registers};
 use sys::vm;
-use zerocopy::IntoBytes;
+use zerocopy::{FromBytes, IntoBytes};
 
-use crate::interrupted_calls::{arguments, memory_of, scratch_below, set_arguments};
+use crate::interrupted_calls::{arguments, memory_of, now_ns, scratch_below, set_arguments};
+use crate::process_state::clocks::DRIFT_MAX;
 
 /// The clocks that have the lead, time_namespaces(7).
 const MONOTONIC: [i32; 3] = [
@@ -17,6 +18,10 @@ const MONOTONIC: [i32; 3] = [
     libc::CLOCK_MONOTONIC_RAW,
     libc::CLOCK_MONOTONIC_COARSE,
 ];
+/// The calls that set a timer.
+pub const TIMERS: [i64; 2] = [libc::SYS_timerfd_settime, libc::SYS_timer_settime];
+/// An argument that they do not have. In it a host tells home the guest's CLOCK_MONOTONIC, in nanoseconds.
+pub const GUEST_CLOCK: usize = 4;
 /// Number of futex_wait(2), which `libc` lacks.
 const SYS_FUTEX_WAIT: i64 = 455;
 
@@ -64,18 +69,14 @@ pub fn shift(tid: i32, lead: Duration) -> io::Result<Option<Replaced>> {
         }
         return Ok(None);
     }
-    let Some((index, _)) = deadline(tid, nr, &args).filter(|(_, clock)| MONOTONIC.contains(clock))
-    else {
+    let Some(index) = monotonic_deadline(tid, nr, &args) else {
         return Ok(None);
     };
-    let is_timer = [libc::SYS_timerfd_settime, libc::SYS_timer_settime].contains(&nr);
-    let first = usize::from(!is_timer);
-    let is_read = read(args[index], times[first..].as_mut_bytes());
-    // The kernel reports a wrong time itself. Zero disarms a timer.
-    let Some(time) = from_timespec(times[1]).filter(|time| is_read && !time.is_zero()) else {
+    let first = usize::from(!TIMERS.contains(&nr));
+    if !read(args[index], times[first..].as_mut_bytes()) {
         return Ok(None);
-    };
-    times[1] = to_timespec(time.saturating_sub(lead).max(Duration::from_nanos(1)));
+    }
+    times[1] = earlier(times[1], lead);
     let bytes = times[first..].as_bytes();
     let is_put = |at: &u64| vm::write(tid, *at, bytes).is_ok_and(|done| done == bytes.len());
     let Some(copy) = scratch_below(regs.rsp).filter(is_put) else {
@@ -84,6 +85,33 @@ pub fn shift(tid: i32, lead: Duration) -> io::Result<Option<Replaced>> {
     set_argument(tid, regs, index, copy)?;
     let own = args[index];
     Ok(Some(Replaced { index, own }))
+}
+
+/// Takes the lead off the deadline of a guest's call that sets a timer, and that its deputy's thread `tid` is about to
+/// make. `args` have the guest's clock at [`GUEST_CLOCK`], and offsets into `data`.
+pub fn shift_timer(tid: i32, nr: i64, args: &[u64; 6], data: &mut [u8]) -> Option<()> {
+    let lead_ns = TIMERS
+        .contains(&nr)
+        .then(|| args[GUEST_CLOCK].saturating_sub(now_ns()))?;
+    let lead = Some(Duration::from_nanos(lead_ns)).filter(|lead| *lead > DRIFT_MAX)?;
+    let at = usize::try_from(args[monotonic_deadline(tid, nr, args)?]).ok()?;
+    let place = data.get_mut(at..)?.get_mut(16..32)?;
+    let time = earlier(FromBytes::read_from_bytes(place).ok()?, lead);
+    place.copy_from_slice(time.as_bytes());
+    Some(())
+}
+
+/// Takes `lead` off a deadline. The kernel reports a wrong one itself, and zero disarms a timer.
+fn earlier(time: [u64; 2], lead: Duration) -> [u64; 2] {
+    let valid = from_timespec(time).filter(|time| !time.is_zero());
+    valid.map_or(time, |time| {
+        to_timespec(time.saturating_sub(lead).max(Duration::from_nanos(1)))
+    })
+}
+
+fn monotonic_deadline(tid: i32, nr: i64, args: &[u64; 6]) -> Option<usize> {
+    let (index, clock) = deadline(tid, nr, args)?;
+    MONOTONIC.contains(&clock).then_some(index)
 }
 
 /// Returns which argument of a call of thread `tid` points to an absolute time, and the clock of that time.
