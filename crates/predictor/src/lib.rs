@@ -102,6 +102,7 @@ impl Predictor {
         let Some((file, place)) = tree.file(id).zip(tree.place(id)) else {
             return;
         };
+        self.neighbours.note_read(id);
         self.sweep
             .note_read(&Indexed(&mut self.index, tree), place.dir, id);
         if file.size <= unit {
@@ -303,6 +304,80 @@ mod tests {
             tree.fetched(&["/p/a/1.h", "/p/b/4.h"]),
             ["/p/a/2.h", "/p/c/5.h"]
         );
+    }
+
+    /// Directory `n` has the subdirectories `10 n` to `10 n + 9`, down to those from 100 on, which have twenty sources.
+    struct Sources;
+
+    const SOURCE_BYTES: u64 = 100_000;
+
+    impl Tree for Sources {
+        fn stamp(&self, _: Id) -> Option<u64> {
+            Some(0)
+        }
+
+        fn entries(&self, Id(dir): Id) -> Option<Vec<Entry>> {
+            let ids = if dir < 100 {
+                10 * dir..10 * dir + 10
+            } else {
+                100 * dir..100 * dir + 20
+            };
+            let entry = |id| {
+                Some(Entry {
+                    name: self.place(id)?.name,
+                    id,
+                    file: self.file(id),
+                    is_shunned: false,
+                })
+            };
+            ids.map(Id).map(entry).collect()
+        }
+
+        fn ask(&mut self, _: Id) -> bool {
+            false
+        }
+
+        fn find(&self, _: Id, _: &[u8]) -> Option<Id> {
+            None
+        }
+
+        fn file(&self, Id(id): Id) -> Option<File> {
+            (id >= 10_000).then_some(File {
+                size: SOURCE_BYTES,
+                is_executable: false,
+                version: id,
+                may_be_guessed: true,
+            })
+        }
+
+        fn place(&self, Id(id): Id) -> Option<Place> {
+            (id > 0).then(|| Place {
+                dir: Id(if id >= 10_000 { id / 100 } else { id / 10 }),
+                name: format!("{id}.c").as_bytes().into(),
+                is_mount_point: false,
+            })
+        }
+    }
+
+    /// Returns the bytes that are guessed for a job that misses twenty sources, and reads one guess in so many.
+    fn guessed_for(one_in: usize) -> u64 {
+        let (mut predictor, mut guessed) = (Predictor::default(), 0);
+        for id in (0..20).map(|turn| Id(100 * (100 + 5 * turn))) {
+            predictor.note_miss(&mut Sources, (id, 0), 2 * UNIT);
+            let chunks = Vec::from_iter(std::iter::from_fn(|| predictor.take(&mut Sources)));
+            guessed += SOURCE_BYTES * chunks.len() as u64;
+            for chunk in chunks.into_iter().skip(one_in - 1).step_by(one_in) {
+                predictor.note_read(&mut Sources, chunk, 2 * UNIT);
+            }
+        }
+        guessed
+    }
+
+    #[test]
+    fn guesses_leave_the_directories_of_misses_only_while_the_job_reads_them() {
+        let beside_misses = 20 * 20 * SOURCE_BYTES;
+        assert!(guessed_for(1000) < beside_misses + AHEAD_BYTES_MAX);
+        assert!(guessed_for(3) > beside_misses + 2 * AHEAD_BYTES_MAX);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use foldhash::HashMap;
 use crate::index::Index;
 use crate::plans::{Plan, Plans};
 use crate::tree::{Id, Name, Place, Tree};
-use crate::{AHEAD_BYTES_MAX, SUBDIRECTORIES_MAX, count};
+use crate::{AHEAD_BYTES_MAX, FILE_BYTES, SUBDIRECTORIES_MAX, count};
 
 /// Directories above a file whose trees are searched.
 pub(crate) const LEVELS: usize = 5;
@@ -18,10 +18,31 @@ const UNITS_MAX: u64 = 4;
 const ENTRIES_MAX: usize = 20_000;
 const NAMESAKES_MAX: usize = 2048;
 
+/// Guesses of a type pay while the job has read one byte in so many.
+const BYTES_PER_HIT: u64 = 4;
+
+/// The record of one type of files.
+#[derive(Default)]
+pub(crate) struct Account {
+    misses: u64,
+    /// The bytes that its misses have bought, and those of them that the job has read.
+    bought: u64,
+    read: u64,
+}
+
+impl Account {
+    /// The job is allowed some bytes that it has had no time to read yet.
+    fn pays(&self) -> bool {
+        self.bought <= AHEAD_BYTES_MAX + BYTES_PER_HIT * self.read
+    }
+}
+
 /// The misses so far.
 #[derive(Default)]
 pub(crate) struct Neighbours {
-    pub(crate) of_types: HashMap<Name, u64>,
+    pub(crate) of_types: HashMap<Name, Account>,
+    /// The files that have been bought for their type and not read, with that type and their bytes.
+    unread: HashMap<Id, (Name, u64)>,
     /// By the directory two above the file, and its name. With each, how many subdirectories have been searched.
     of_names: HashMap<(Id, Name), (u64, usize)>,
 }
@@ -36,8 +57,8 @@ pub(crate) struct Search<'a> {
 }
 
 impl Neighbours {
-    /// Plans the files of a type around one at the first of these `places`. `is_swept`: a sweep covers other
-    /// directories.
+    /// Plans the files of a type around one at the first of these `places`, in other directories only while such
+    /// guesses pay. `is_swept`: a sweep covers those.
     pub(crate) fn plan_type(
         &mut self,
         search: &mut Search<'_>,
@@ -45,11 +66,24 @@ impl Neighbours {
         file_type: &[u8],
         is_swept: bool,
     ) {
-        let units = count(self.of_types.entry(file_type.into()).or_default()).min(UNITS_MAX);
+        let account = self.of_types.entry(file_type.into()).or_default();
+        let units = count(&mut account.misses).min(UNITS_MAX);
         // One miss says nothing of other directories, and neither does a name without an extension.
-        let is_far = units > 1 && !file_type.is_empty() && !is_swept;
+        let is_far = units > 1 && !file_type.is_empty() && !is_swept && account.pays();
         let plan = search.nearest(places, is_far, file_type, units * search.unit);
+        for id in plan.files() {
+            let bytes = search.tree.file(id).map_or(0, |file| file.size) + FILE_BYTES;
+            account.bought += bytes;
+            self.unread.insert(id, (file_type.into(), bytes));
+        }
         search.plans.add(plan);
+    }
+
+    /// Records that the job reads a file.
+    pub(crate) fn note_read(&mut self, id: Id) {
+        if let Some((file_type, bytes)) = self.unread.remove(&id) {
+            self.of_types.entry(file_type).or_default().read += bytes;
+        }
     }
 
     /// Plans the files with this `name` in the subdirectories of `dir`, such as each package's manifest, for a unit of

@@ -37,6 +37,11 @@ impl Plan {
         }
     }
 
+    /// Returns the files whose beginning it has.
+    pub(crate) fn files(&self) -> impl Iterator<Item = Id> {
+        (self.chunks.iter()).filter_map(|((id, index), _)| (*index == 0).then_some(*id))
+    }
+
     pub(crate) fn has_room(&self) -> bool {
         self.budget > 0
     }
