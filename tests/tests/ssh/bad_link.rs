@@ -26,11 +26,10 @@ const CUBIC: &str = "ip route change 10.77.0.0/24 dev eth0 congctl cubic";
 /// It prints the digests that the libraries have had.
 fn build(prefix: &str) -> String {
     format!(
-        r#"export CARGO_HOME='{}' PATH=$PATH:$(dirname '{}') CARGO_INCREMENTAL=0
+        r#"export CARGO_HOME='{}' PATH=$PWD/toolchain/bin:$PATH CARGO_INCREMENTAL=0
         {prefix} bash -c 'until rm -rf target; cargo build --frozen --manifest-path "$0" --target-dir target -p homenode-reasons || echo failed
             cksum target/debug/deps/*.rlib; [ -e over ]; do :; done' '{}/Cargo.toml' 2> cargo | sort -u"#,
         std::env::var("CARGO_HOME").unwrap_or_else(|_| std::env::var("HOME").unwrap() + "/.cargo"),
-        env!("CARGO"),
         env!("CARGO_MANIFEST_DIR"),
     )
 }
@@ -39,19 +38,18 @@ fn build(prefix: &str) -> String {
 fn campaign_of_cargo_and_a_pool_over_a_bad_link() {
     let Some(site) = Site::of(1) else { return };
     std::fs::write(site.path("pool.py"), POOL).unwrap();
-    site.sh(1, ": > over");
+    // In another user's closed home the compiler would be private, and cross the bad link for each job.
+    let public = format!(
+        "mkdir toolchain; mount --bind \"$(dirname '{}')/..\" toolchain; : > over",
+        env!("CARGO")
+    );
+    site.sh(1, &public);
     let native = [
         site.sh(1, &build("")),
         site.sh(1, "python3 pool.py; rm over progress"),
     ];
     // The compiler is on the host, and no more than a packet is lost at a time.
-    site.sh(
-        1,
-        &format!(
-            "mosexec --ssh h2 --lock \"$(dirname '{}')/rustc\" --version",
-            env!("CARGO")
-        ),
-    );
+    site.sh(1, "mosexec --ssh h2 --lock toolchain/bin/rustc --version");
     (1..=2)
         .for_each(|host| _ = site.sh(host, &format!("ip link set eth0 gso_max_segs 1; {CUBIC}")));
     let shape = |ms: u64| Shape {
