@@ -135,3 +135,16 @@ fn a_directory_that_had_to_be_made_is_named_once() {
         "mosexec: 2 had no directory dtaa: it has been made, and is empty\n"
     );
 }
+
+#[test]
+fn a_login_of_root_is_blamed_only_for_a_directory_that_nobody_may_not_enter() {
+    if !nix::unistd::geteuid().is_root() {
+        return eprintln!("NOT RUN: it needs root");
+    }
+    let said = output(
+        r#"mkdir -m 700 box; mkdir box/data; echo "HOME=$PWD/box exec sh" > login; export HOMENODE_SSH="sh $PWD/login"
+        for there in /data=data /data=missing; do mosexec --whole --ssh box --there $there true 2>&1 | grep -c "root's login"; done
+        true"#,
+    );
+    assert_eq!(said, "1\n0\n");
+}

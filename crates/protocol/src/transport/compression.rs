@@ -6,7 +6,7 @@
 //! remaining size.
 //!
 //! A compressed payload is its original length, four bytes, little-endian, then the number of its format, then one
-//! block. In a *stream* a block of zstd refers to the lane's earlier ones, which spares small files a tenth more.
+//! block. In a *stream* a block of zstd refers to the lane's earlier ones, which suits many small files.
 //!
 //! The length of the record reveals how well the content compresses to whoever sees the connection:
 //! only payloads sent with [`send_packed`](crate::Sender::send_packed) are compressed, memory of
