@@ -1,9 +1,9 @@
 //! Compression of large payloads, by the method with which they arrive soonest: none, LZ4, or zstd at one of two
 //! levels.
 //!
-//! That depends on the connection and on the content, and both change. So three figures are
-//! measured as frames are sent: the time to transfer a byte, the time to compress it, and the
-//! remaining size.
+//! That depends on the connection, the content and the load, and all change. So four figures are measured as frames are
+//! sent: the time to transfer a byte, the CPU time to compress it, the share of a core that the sender gets for that,
+//! and the remaining size.
 //!
 //! A compressed payload is its original length, four bytes, little-endian, then the number of its format, then one
 //! block. In a *stream* a block of zstd refers to the lane's earlier ones, which suits many small files.
@@ -12,7 +12,7 @@
 //! only payloads sent with [`send_packed`](crate::Sender::send_packed) are compressed, memory of
 //! processes and content of files.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lz4_flex::block::{
     CompressTable, compress_into_with_table, decompress_into, get_maximum_output_size,
@@ -33,11 +33,16 @@ const TIMED_BYTES_MIN: usize = 16 * 1024;
 /// After a try that did not pay, one in this many frames is tried all the same.
 const FRAMES_BETWEEN_TRIES: u32 = 32;
 /// What the CPU time of packing and unpacking costs the job, as a part of the time to pack.
-const CPU_PRICE: f64 = 0.5;
+const CPU_PRICE: f64 = 0.25;
+/// The CPU time over which waits for a core are averaged. They are few and long: a quota stops a thread for up to a
+/// tenth of a second.
+const WAITS_OVER: Duration = Duration::from_millis(50);
 /// Weight of what was just measured, against what was measured before.
 const WEIGHT: f64 = 0.25;
 const ZSTD_LEVEL: i32 = 1;
 const TIGHT_LEVEL: i32 = 6;
+/// Nanoseconds a byte from which a line is slow: 50 Mbit/s. On a faster one a core would not keep up with that level.
+const SLOW_LINE: f64 = 160.0;
 
 /// Bytes of the length and the method.
 const HEADER_BYTES: usize = 5;
@@ -75,12 +80,13 @@ impl Method {
         }
     }
 
-    /// Its usual time and remaining size, relative to those of LZ4.
+    /// Its usual time and remaining size, relative to those of LZ4. On a slow line the processor's caches are cold for
+    /// each frame, which evens the times out.
     fn factors(self) -> (f64, f64) {
         match self {
             Method::Lz4 => (1.0, 1.0),
             Method::Zstd => (2.0, 0.7),
-            Method::Tight => (8.0, 0.6),
+            Method::Tight => (4.0, 0.57),
         }
     }
 }
@@ -94,6 +100,8 @@ pub(crate) struct Chooser {
     crossing: f64,
     /// To pack with LZ4, and the part of the content that is left then.
     packing: Option<(f64, f64)>,
+    /// The time for which packing waits for a core, as a multiple of its CPU time.
+    waits: f64,
     /// Frames since one was packed.
     plain: u32,
 }
@@ -104,7 +112,7 @@ impl Chooser {
         let (Some((packing, left)), Some(sending)) = (self.packing, self.sending) else {
             return Some(Method::Lz4);
         };
-        let plain = sending.max(self.crossing);
+        let (plain, packing) = (sending.max(self.crossing), packing * (1.0 + self.waits));
         let time = |method: Method| {
             let (slower, smaller) = method.factors();
             // The link carries one frame while the next is packed.
@@ -113,6 +121,7 @@ impl Chooser {
         let faster = |one, other| if time(other) < time(one) { other } else { one };
         let best = [Method::Zstd, Method::Tight]
             .into_iter()
+            .filter(|method| *method != Method::Tight || plain >= SLOW_LINE)
             .fold(Method::Lz4, faster);
         self.plain = match time(best) < plain || self.plain >= FRAMES_BETWEEN_TRIES {
             true => 0,
@@ -126,6 +135,12 @@ impl Chooser {
         let time = took.as_nanos() as f64 / bytes as f64 / slower;
         // The size is that of the content as it is now.
         self.packing = Some((mix(self.packing.map(|(old, _)| old), time), left / smaller));
+    }
+
+    /// Records that so much `cpu` time of packing has taken the time `elapsed`.
+    fn note_waits(&mut self, cpu: Duration, elapsed: Duration) {
+        let (span, waited) = (cpu.max(WAITS_OVER), elapsed.saturating_sub(cpu));
+        self.waits += waited.div_duration_f64(span) - self.waits * cpu.div_duration_f64(span);
     }
 
     /// Records that a record of `record_bytes` has been encrypted and sent.
@@ -144,7 +159,7 @@ impl Chooser {
     }
 }
 
-/// That of this thread. On a busy core the time that passes would make packing seem slow.
+/// That of this thread.
 fn cpu_time() -> Duration {
     let now = ClockId::CLOCK_THREAD_CPUTIME_ID.now();
     now.map(Duration::from).unwrap_or_default()
@@ -177,7 +192,8 @@ impl Packer {
         (buffer, start): (&mut Vec<u8>, usize),
         chooser: &mut Chooser,
     ) -> bool {
-        let (begun, payload, at) = (cpu_time(), &buffer[start..], start + HEADER_BYTES);
+        let (begun, cpu_before) = (Instant::now(), cpu_time());
+        let (payload, at) = (&buffer[start..], start + HEADER_BYTES);
         let bytes = payload.len();
         self.packed.resize(at + get_maximum_output_size(bytes), 0);
         let room = &mut self.packed[at..];
@@ -206,7 +222,9 @@ impl Packer {
         };
         let packed_bytes = HEADER_BYTES + block.unwrap_or(bytes);
         let left = packed_bytes as f64 / bytes as f64;
-        chooser.note_packed(method, cpu_time().saturating_sub(begun), bytes, left);
+        let cpu = cpu_time().saturating_sub(cpu_before);
+        chooser.note_packed(method, cpu, bytes, left);
+        chooser.note_waits(cpu, begun.elapsed());
         if packed_bytes >= bytes {
             return false;
         }
@@ -312,6 +330,15 @@ mod tests {
         noise.iter().map(|byte| byte >> (8 - bits)).collect()
     }
 
+    /// The build leaves compressors of zstd out.
+    #[test]
+    fn the_tight_level_packs_text_better() {
+        let text = include_bytes!("connection.rs");
+        let bytes = |method| stream([(method, Scope::Stream, text.to_vec())]);
+        let [zstd, tight] = [Method::Zstd, Method::Tight].map(bytes);
+        assert!(20 * tight < 19 * zstd, "{tight} and {zstd}");
+    }
+
     #[test]
     fn a_repeated_payload_costs_next_to_nothing_only_if_both_are_of_the_stream() {
         let payload = |scope| (Method::Tight, scope, noise(1, 100_000, 6));
@@ -357,6 +384,40 @@ mod tests {
         let packed = [u32::MAX.to_le_bytes(), [0; 4]].concat();
         assert!(unpack(&packed, &mut out).is_err());
         assert_eq!(out.capacity(), 0);
+    }
+
+    /// Returns the method for sources on a link of this `rate`, if the sender gets one part in so many of a core.
+    fn method_for(rate: u64, parts: u32) -> Option<Method> {
+        let (mut chooser, cpu) = (Chooser::default(), Duration::from_millis(2));
+        chooser.note_packed(Method::Lz4, cpu, 1 << 20, 0.33);
+        chooser.note_sent(Duration::from_millis(1), 1 << 20);
+        chooser.note_rate(rate);
+        // A quota stops the thread in every tenth frame.
+        for frame in 0..205 {
+            chooser.note_waits(
+                cpu,
+                cpu + cpu * 10 * (parts - 1) * u32::from(frame % 10 == 0),
+            );
+        }
+        chooser.choose()
+    }
+
+    #[test]
+    fn a_sender_that_waits_for_a_core_packs_less() {
+        let methods = |rate| [1, 8, 40].map(|parts| method_for(rate, parts));
+        let [lz4, zstd, tight] = [Method::Lz4, Method::Zstd, Method::Tight].map(Some);
+        assert_eq!(methods(125_000_000), [lz4, None, None]);
+        assert_eq!(methods(25_000_000), [zstd, lz4, None]);
+        assert_eq!(methods(2_500_000), [tight, tight, lz4]);
+    }
+
+    #[test]
+    fn a_slow_line_gets_the_tight_level_although_the_caches_are_cold() {
+        let mut chooser = Chooser::default();
+        chooser.note_packed(Method::Zstd, Duration::from_millis(14), 1 << 20, 0.22);
+        chooser.note_sent(Duration::from_millis(1), 1 << 20);
+        chooser.note_rate(2_500_000);
+        assert_eq!(chooser.choose(), Some(Method::Tight));
     }
 
     #[test]
