@@ -110,6 +110,9 @@ pub const POINTS: &[&str] = &[
     // A host queues a file for its cache: it pauses first, for longer than a guest needs to read the file and end.
     "slow-cache",
     //
+    // A container answers the lookup of a file: it pauses first, for longer than a change at home takes to arrive.
+    "slow-entry",
+    //
     // A request of the tracer at a fork, at home or at a host: the process ends, with a message.
     "trace-home",
     "trace",

@@ -1,6 +1,6 @@
 //! A job reads the content that home has, also where inotify and times do not tell of a change.
 
-use super::{as_natively, run};
+use super::{as_natively, output, run};
 
 /// Starts a job that runs each command that it is `ask`ed to.
 const ASK: &str = r#"coproc $W bash -c 'while read command; do eval "$command" 2>&1; echo; done'
@@ -67,4 +67,17 @@ fn a_write_of_home_during_a_batch_is_seen() {
         ask 'exec 3>&-; cat shared'; finish; $W cat shared"#
     ));
     assert_eq!(said.stdout, "----\nJ--H\nJ--H\n", "{said:?}");
+}
+
+/// The kernel ignores the invalidation of a file whose entry it is still waiting for.
+#[test]
+fn a_change_during_the_first_lookup_of_a_file_is_seen() {
+    let said = output(
+        r#"touch file
+        coproc HOMENODE_FAULT=slow-entry $W sh -c 'test -e none; echo; test -e file; echo; read changed
+            test -s file && echo seen || echo missed'
+        exec 3<&${COPROC[0]} 4>&${COPROC[1]}; job=$COPROC_PID
+        read -u 3 asks; sleep 0.1; echo text > file; read -u 3 has_asked; echo >&4; head -n 1 <&3; wait $job"#,
+    );
+    assert_eq!(said, "seen\n");
 }

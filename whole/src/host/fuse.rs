@@ -2,6 +2,7 @@
 //! otherwise, sends no opens, and writes through.
 
 mod attributes;
+mod inodes;
 pub(super) mod kernel;
 mod listing;
 mod names;
@@ -28,6 +29,7 @@ use super::files::watchers::ECHO_TIME;
 use super::files::{Files, chunks, stale};
 use crate::shared::clock;
 use attributes::{answer_attr, attributes, file_type, of_entry, system_time, time};
+use inodes::Inodes;
 
 const FOREVER: Duration = Duration::from_secs(1 << 30);
 /// Most reads ahead and writes of mapped pages that are under way.
@@ -51,6 +53,7 @@ pub(super) struct Server {
     /// The file that the kernel knows as the root.
     root: NodeId,
     ids: Ids,
+    inodes: Arc<Inodes>,
     /// The last thread that has been told to repeat a call, and the name of that.
     repeated: Arc<Mutex<Option<(u32, Place)>>>,
 }
@@ -88,11 +91,12 @@ fn answer_xattr(reply: ReplyXattr, room: u32, value: Result<Vec<u8>, Refusal>) {
 
 impl Server {
     /// Returns the server for a connection with this `root`. The user has these `ids` in the container.
-    pub(super) fn new(files: &Arc<Files>, root: NodeId, ids: Ids) -> Server {
+    fn new(files: &Arc<Files>, root: NodeId, ids: Ids, inodes: &Arc<Inodes>) -> Server {
         Server {
             files: Arc::clone(files),
             root,
             ids,
+            inodes: Arc::clone(inodes),
             repeated: Arc::default(),
         }
     }
@@ -181,6 +185,7 @@ impl fuser::Filesystem for Server {
     }
 
     fn forget(&self, _: &Request, ino: INodeNo, count: u64) {
+        self.inodes.forget(ino, count);
         self.files
             .with(|state| state.replica.forget(self.node(ino), count));
     }
@@ -366,6 +371,7 @@ impl fuser::Filesystem for Server {
             Ok(stat) => {
                 // The kernel removes one link from it.
                 let (attr, _) = of_entry(&Stat { nlink: 1, ..stat }, self.ids);
+                self.inodes.refer(attr.ino);
                 reply.created_with_ttls(
                     &Duration::ZERO,
                     &FOREVER,

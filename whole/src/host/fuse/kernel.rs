@@ -15,6 +15,7 @@ use sys::process::Ids;
 use sys::thread::lock;
 
 use super::Server;
+use super::inodes::{Inodes, Outdated};
 use crate::host::files::Files;
 use crate::shared::threads;
 
@@ -48,6 +49,7 @@ struct Connection {
     root: NodeId,
     device: u64,
     notifier: fuser::Notifier,
+    inodes: Arc<Inodes>,
     place: OwnedFd,
     /// Whether it has had a request. Until then the kernel has nothing of it, and no thread serves it.
     is_used: AtomicBool,
@@ -68,7 +70,8 @@ pub(crate) fn connect(files: &Arc<Files>, mounted: Mounted, ids: Ids) -> anyhow:
         crate::host::cores().clamp(THREADS_MIN, THREADS_MAX)
     };
     config.n_threads = Some(threads as usize);
-    let (server, requests) = (Server::new(files, root, ids), channel.try_clone()?);
+    let inodes = Arc::new(Inodes::new(channel.try_clone()?.into()));
+    let server = Server::new(files, root, ids, &inodes);
     // The kernel admits only the user. It names that user by the id in the container.
     let session = fuser::Session::from_fd(server, channel, fuser::SessionACL::All, config)
         .context("serve the container's files")?;
@@ -82,14 +85,14 @@ pub(crate) fn connect(files: &Arc<Files>, mounted: Mounted, ids: Ids) -> anyhow:
         root,
         device: rustix::fs::makedev(found.stx_dev_major, found.stx_dev_minor),
         notifier: session.notifier(),
+        inodes: Arc::clone(&inodes),
         place,
         is_used: false.into(),
     });
     let own = Arc::downgrade(&connection);
     lock(&files.kernel.0).push(connection);
     Ok(threads::spawn("fuse", move || {
-        while threads::poll([Some((requests.as_fd(), PollFlags::POLLIN))], None)[0].is_empty() {}
-        drop(requests);
+        while threads::poll([Some((inodes.as_fd(), PollFlags::POLLIN))], None)[0].is_empty() {}
         own.upgrade()
             .inspect(|own| own.is_used.store(true, Relaxed));
         _ = session
@@ -170,17 +173,15 @@ impl Kernel {
                     .into_iter()
                     .chain((*id != NodeId::ROOT || root == NodeId::ROOT).then_some(INodeNo(id.0)))
             };
+            let outdate =
+                |id, what| inodes(id).for_each(|it| connection.inodes.invalidate(it, what));
             // ENOENT: the kernel has nothing of it.
             for effect in stale {
                 match effect {
                     Effect::StaleName(place) => inodes(&place.dir)
                         .for_each(|dir| _ = notifier.inval_entry(dir, place.name.as_os_str())),
-                    Effect::StaleAttr(id) => {
-                        inodes(id).for_each(|inode| _ = notifier.inval_inode(inode, -1, 0))
-                    }
-                    Effect::StaleContent(id) => {
-                        inodes(id).for_each(|inode| _ = notifier.inval_inode(inode, 0, 0))
-                    }
+                    Effect::StaleAttr(id) => outdate(id, Outdated::Attributes),
+                    Effect::StaleContent(id) => outdate(id, Outdated::Content),
                     Effect::Unspool(_) => {}
                 }
             }

@@ -7,38 +7,77 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::{Errno, Generation, INodeNo, ReplyEmpty, ReplyEntry, Request};
+use protocol::fault_injection;
 use replica::event::Subject;
 use replica::{Kind, NewMode, Place, Refusal, Replica, Stat};
 use sys::process::Ids;
 use sys::thread::lock;
 
-use super::{FOREVER, Server, answer_empty, of_entry};
+use super::inodes::Inodes;
+use super::{FOREVER, Server, answer_empty, attributes, of_entry};
 use crate::host::container::mounts;
-use crate::host::files::stale;
 use crate::host::files::watchers::Part;
+use crate::host::files::{Files, stale};
 use crate::shared::clock;
 
 /// The pid in a request of this process, which the container lacks.
 pub(super) const RUNTIME: u32 = 0;
 
-/// Answers with an entry whose name holds for the time `lasts`. That of a [named pipe](crate::host::fifos) never does.
-fn answer_entry(reply: ReplyEntry, result: Result<Option<Stat>, i32>, ids: Ids, lasts: Duration) {
-    match result {
-        Ok(stat) => {
-            let lasts = if stat.is_some_and(|stat| stat.kind == Kind::Fifo) {
-                Duration::ZERO
-            } else {
-                lasts
-            };
+/// The reply to a request for an entry.
+struct Entry {
+    reply: ReplyEntry,
+    inodes: Arc<Inodes>,
+    ids: Ids,
+}
+
+impl Entry {
+    /// Answers with an entry whose name holds for the time `lasts`.
+    fn answer(self, result: Result<Option<Stat>, i32>, lasts: Duration) {
+        match result {
+            Ok(Some(stat)) => {
+                self.inodes.refer(INodeNo(stat.node.0));
+                self.send(&stat, lasts);
+            }
             // The kernel remembers an entry with the id 0 as a missing name.
-            let (attr, attr_lasts) = of_entry(&stat.unwrap_or_default(), ids);
-            reply.entry_with_ttls(&attr_lasts, &lasts, &attr, Generation(0));
+            Ok(None) => self.send(&Stat::default(), lasts),
+            Err(errno) => self.reply.error(Errno::from_i32(errno)),
         }
-        Err(errno) => reply.error(Errno::from_i32(errno)),
+    }
+
+    /// Answers the lookup with the number `request`. Home may have changed the file since it was `found`.
+    fn answer_lookup(self, files: &Files, request: u64, found: &Stat, lasts: Duration) {
+        self.inodes.refer(INodeNo(found.node.0));
+        let stat = lock(&files.state).replica.stat(found.node);
+        let stat = stat.unwrap_or(*found);
+        if matches!(stat.kind, Kind::File | Kind::Symlink) && !stat.is_provisional {
+            fault_injection::pause_point("slow-entry", 300);
+            let attr = attributes(&stat, self.ids);
+            (self.inodes).answer((request, self.reply), (&stat, &attr), lasts);
+        } else {
+            self.send(&stat, lasts);
+        }
+    }
+
+    /// The name of a [named pipe](crate::host::fifos) never lasts.
+    fn send(self, stat: &Stat, lasts: Duration) {
+        let lasts = match stat.kind {
+            Kind::Fifo => Duration::ZERO,
+            _ => lasts,
+        };
+        let (attr, attr_lasts) = of_entry(stat, self.ids);
+        (self.reply).entry_with_ttls(&attr_lasts, &lasts, &attr, Generation(0));
     }
 }
 
 impl Server {
+    fn entry(&self, reply: ReplyEntry) -> Entry {
+        Entry {
+            reply,
+            inodes: Arc::clone(&self.inodes),
+            ids: self.ids,
+        }
+    }
+
     fn part(&self, dir: INodeNo, name: &OsStr) -> Option<Part> {
         self.files.watchers.part(self.node(dir), name.as_bytes())
     }
@@ -73,7 +112,7 @@ impl Server {
                 ..stat
             }
         });
-        answer_entry(reply, Ok(stat), self.ids, Duration::ZERO);
+        self.entry(reply).answer(Ok(stat), Duration::ZERO);
     }
 
     pub(super) fn look_up(
@@ -84,14 +123,15 @@ impl Server {
     ) {
         let point = self.point(parent, name);
         if point.is_some() || self.files.points.stat(self.node(parent)).is_some() {
-            return answer_entry(reply, Ok(point), self.ids, FOREVER);
+            return self.entry(reply).answer(Ok(point), FOREVER);
         } else if let Some(part) = self.echo(request, parent, name) {
             return self.answer_echo(reply, part.before, part.is_unlinked.into());
         }
         // An echo must not find the present file in the kernel's cache.
         let lasts = self.part(parent, name).map_or(FOREVER, |_| Duration::ZERO);
         let shortcut = mounts::wanted_file(request.pid(), name);
-        let (dir, name, ids) = (self.node(parent), name.to_owned(), self.ids);
+        let (dir, name) = (self.node(parent), name.to_owned());
+        let (number, entry) = (request.request_id().0, self.entry(reply));
         let find = move |replica: &mut Replica| match shortcut {
             Some(id) => replica.refer(id).map(Some),
             None => replica.lookup(dir, name.as_bytes()),
@@ -109,7 +149,10 @@ impl Server {
             {
                 fifos.note_lookup(node, thread.cast_signed());
             }
-            answer_entry(reply, result, ids, lasts);
+            match result {
+                Ok(Some(found)) => entry.answer_lookup(&files, number, &found, lasts),
+                _ => entry.answer(result, lasts),
+            }
         });
     }
 
@@ -161,7 +204,7 @@ impl Server {
         if let Some(part) = self.echo(request, parent, name) {
             return self.answer_echo(reply, part.made, 0);
         }
-        let (ids, files, thread) = (self.ids, Arc::clone(&self.files), request.pid());
+        let (entry, files, thread) = (self.entry(reply), Arc::clone(&self.files), request.pid());
         let directory = || lock(&files.state).replica.path(self.node(parent));
         let temporary = files.actors.makes_temporary(thread, mode.mode, directory);
         if temporary.is_none() {
@@ -174,7 +217,7 @@ impl Server {
                 if let (Ok(stat), Some(session)) = (result, temporary) {
                     files.actors.add_temporary(stat.node, session);
                 }
-                answer_entry(reply, result.map(Some), ids, FOREVER)
+                entry.answer(result.map(Some), FOREVER)
             },
         );
     }
@@ -186,12 +229,12 @@ impl Server {
         (parent, name): (INodeNo, &OsStr),
         reply: ReplyEntry,
     ) {
-        let (id, ids) = (self.node(ino), self.ids);
+        let (id, entry) = (self.node(ino), self.entry(reply));
         self.files.actors.note(request.pid(), || None);
         self.name(
             (request, self.place(parent, name), false),
             move |replica, place| replica.link(id, place, clock::now()),
-            move |result| answer_entry(reply, result.map(Some), ids, FOREVER),
+            move |result| entry.answer(result.map(Some), FOREVER),
         );
     }
 
