@@ -421,6 +421,8 @@ impl Placement {
                         self.needs.ends_here(pid, at_home, peak_memory::of(pid)?),
                         mapped_bytes(pid),
                     ),
+                    // It may be a part of a task.
+                    false if self.tasks.is_some() => (so_far, mapped_bytes(pid)),
                     false => (so_far, 0),
                 }
             }

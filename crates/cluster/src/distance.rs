@@ -112,6 +112,11 @@ impl Route {
     }
 }
 
+/// CPU time in seconds that home spends on giving a host so many `bytes` of code.
+pub(crate) fn serving_code(bytes: u64) -> f64 {
+    bytes as f64 / COMPRESSION_RATE
+}
+
 /// CPU time in seconds that home spends on so many `processes` that run elsewhere, and on their `traffic`.
 pub fn serving(processes: f64, traffic: &Traffic) -> f64 {
     SERVING * processes

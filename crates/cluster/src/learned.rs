@@ -35,7 +35,12 @@ pub struct Usage {
 impl Usage {
     /// Whether serving the run as a guest costs home less than half of what running it does.
     pub(crate) fn computes(&self) -> bool {
-        SERVING_MAX * self.cpu >= distance::serving(1.0 + self.children, &self.traffic)
+        self.margin() >= 0.0
+    }
+
+    /// The CPU seconds by which that is so.
+    pub(crate) fn margin(&self) -> f64 {
+        SERVING_MAX * self.cpu - distance::serving(1.0 + self.children, &self.traffic)
     }
 
     /// Whether it would be worth a host if it had no traffic.

@@ -142,6 +142,8 @@ pub(crate) struct Nodes {
     /// CPU seconds that home has spent on serving, and that guests have computed.
     pub(crate) served: f64,
     pub(crate) computed: f64,
+    /// CPU seconds of the short programs that have run at home beside tasks.
+    pub(crate) helped: f64,
     /// The part of `served` from the last second, if the job was parallel then. Hosts that wait for home are not busy.
     pub(crate) served_lately: f64,
     /// Seconds for which a new program can wait for home without delaying the job.
@@ -165,6 +167,7 @@ impl Nodes {
             served: 0.0,
             served_lately: 0.0,
             computed: 0.0,
+            helped: 0.0,
             patience: 0.0,
             starts: 0.0,
             first_start: None,
@@ -340,7 +343,8 @@ impl Nodes {
 
     /// Cores of home that one busy core of a host takes.
     fn serving(&self) -> f64 {
-        ((self.served + SERVED_AT_FIRST.0) / (self.computed + SERVED_AT_FIRST.1)).min(SERVING_MAX)
+        let spent = self.served + self.helped + SERVED_AT_FIRST.0;
+        (spent / (self.computed + SERVED_AT_FIRST.1)).min(SERVING_MAX)
     }
 
     /// Cores of home that so many `busy` cores of hosts take.

@@ -289,6 +289,9 @@ impl Slots {
         };
         if process.state == State::Probe && has_shown() {
             self.end_probe(pid);
+        } else if process.task.is_doubted {
+            process.task.is_doubted =
+                usage.cpu < STARTED_SECONDS && process.active.is_some() && is_runnable();
         }
     }
 
@@ -495,6 +498,7 @@ impl Slots {
             Expected::Computes(usage) if task.is_bound || self.kinds.is_kept(program) => {
                 Expected::MakesCalls(usage)
             }
+            Expected::Computes(usage) if self.is_outweighed(program, &usage) => Expected::Helper,
             expected => expected,
         }
     }

@@ -10,6 +10,11 @@ use std::time::Duration;
 pub(crate) const STARTED_SECONDS: f64 = 0.2;
 /// CPU time that is assumed of a program which computes and has never ended. From this time on a program's runs are a pool.
 pub const LONG_SECONDS: f64 = 1.0;
+/// CPU time from which the short runs of a program may be no guide to its next, as those of a compiler on empty files.
+/// Shorter programs are too many to wait for each other's samples.
+pub(crate) const DOUBTED_SECONDS: f64 = 0.004;
+/// CPU time of a process that has ended before its first sample: a fork, an execve and an exit.
+pub(crate) const HELPER_SECONDS: f64 = 0.001;
 /// Lifetimes have heavy tails: an unknown process is expected to need this multiple of what it has used.
 pub(crate) const LIFETIME: f64 = 2.0;
 /// A process that stays within this multiple of its program's CPU time and round trips is expected to end as usual.

@@ -4,9 +4,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::mem::take;
 
 use super::Pid;
+use crate::distance;
 use crate::learned::{Entry, PROGRAMS_MAX, Record, Run, Usage};
 use crate::program::{Executable, Program};
-use crate::tuning::{LONG_SECONDS, STARTED_SECONDS, TRUSTED_SECONDS};
+use crate::tuning::{LONG_SECONDS, RUNS, STARTED_SECONDS, TRUSTED_SECONDS};
 
 /// What is expected of a new process.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -30,6 +31,11 @@ struct Kind {
     witness: Option<Pid>,
     /// Whether a run has shown that it cannot be a task.
     is_kept: bool,
+    /// Whether a run was long enough for the next to be worth a host, perhaps.
+    is_doubted: bool,
+    /// The margins of its runs as tasks, and the most bytes of files that one of their descendants has mapped.
+    earned: f64,
+    files_below: u64,
 }
 
 impl Kind {
@@ -128,6 +134,33 @@ impl Kinds {
 
     pub(super) fn is_kept(&self, program: Program) -> bool {
         self.programs.get(&program).is_some_and(|kind| kind.is_kept)
+    }
+
+    /// Records that short runs of `program` are no guide to its next.
+    pub(super) fn doubt(&mut self, program: Program) {
+        let [similar, _] = self.of(program);
+        similar.is_doubted = true;
+    }
+
+    /// Adds the `usage` of a tree of `program`, one of whose descendants has mapped so many bytes of `files`.
+    pub(super) fn add_earnings(&mut self, program: Program, usage: &Usage, files: u64) {
+        let [similar, _] = self.of(program);
+        similar.earned += usage.margin().max(0.0);
+        similar.files_below = similar.files_below.max(files);
+    }
+
+    /// Whether the runs of `program` so far, and a few more with this `usage`, pay for copying its code. `has_own`: a
+    /// host has that of its own executable.
+    pub(super) fn pays_for_code(&self, program: Program, usage: &Usage, has_own: bool) -> bool {
+        self.programs.get(&program).is_none_or(|kind| {
+            let own = kind.record.filter(|_| !has_own).map(|it| it.typical.files);
+            let earned = kind.earned + f64::from(RUNS) * usage.margin();
+            earned >= distance::serving_code(kind.files_below.max(own.unwrap_or(0)))
+        })
+    }
+
+    pub(super) fn is_doubted(&self, program: Program) -> bool {
+        (self.programs.get(&program)).is_some_and(|kind| kind.is_doubted)
     }
 
     pub(super) fn add_failed_probe(&mut self, program: Program, usage: Usage) {

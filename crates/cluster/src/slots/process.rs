@@ -121,7 +121,7 @@ impl Process {
     pub(super) fn fork(&mut self, own: Pid, child: Pid) -> Process {
         self.usage.children += 1.0;
         self.living_children += 1;
-        (self.active, self.has_forked) = (None, true);
+        (self.active, self.has_forked, self.task.is_doubted) = (None, true, false);
         Process {
             parent: Some(own),
             program: match self.has_executed {

@@ -148,7 +148,9 @@ impl Slots {
             let program = self.processes[&pid].program;
             let may_wait = || may_wait(pid);
             let start = match self.expect(&self.processes[&pid]) {
-                Expected::Helper => Some(self.choose_without_slot(Nature::Helper, now)),
+                Expected::Helper => {
+                    (self.admit_helper(pid)).then(|| self.choose_without_slot(Nature::Helper, now))
+                }
                 Expected::Unknown => Some(self.choose_without_slot(Nature::Unknown, now))
                     .filter(|it| it.why != Why::Unknown || self.may_probe(program.executable())),
                 Expected::MakesCalls(usage) => {
@@ -290,7 +292,11 @@ impl Slots {
             if pass.held.on(node) >= self.nodes.cores(node) {
                 self.objection = decision.why;
             }
-            if !self.take_room_at_home(pid, usage, pass, may_wait, now) {
+            let serving = self.cores_for_serving(&pass.held);
+            pass.held.add(node, serving);
+            let starts = self.take_room_at_home(pid, usage, pass, may_wait, now);
+            pass.held.add(node, -serving);
+            if !starts {
                 return None;
             }
         } else {

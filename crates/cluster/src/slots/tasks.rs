@@ -10,7 +10,8 @@ use super::{Pid, Slots};
 use crate::learned::{Run, Usage};
 use crate::load::NodeId;
 use crate::nodes::Counts;
-use crate::tuning::LONG_TASK;
+use crate::program::Program;
+use crate::tuning::{DOUBTED_SECONDS, HELPER_SECONDS, LONG_TASK, STARTED_SECONDS};
 
 /// A process as a possible task.
 #[derive(Debug, Clone, Copy, Default)]
@@ -19,8 +20,12 @@ pub(super) struct Task {
     pub(super) is_bound: bool,
     /// The host that probably has its inputs.
     pub(super) inputs: Option<NodeId>,
+    /// Whether it has started at home as a short program, and may yet turn out to be a long one.
+    pub(super) is_doubted: bool,
     /// What its descendants have used that have ended.
     below: Usage,
+    /// The most bytes of files that one of them has mapped.
+    files_below: u64,
 }
 
 impl Process {
@@ -77,6 +82,50 @@ impl Slots {
         options.has_tasks && !options.spares_home && held.on(home) < self.nodes.cores(home)
     }
 
+    /// Whether `program`, which computes with this `usage`, is too short for the size of its code: nm takes 40 ms to
+    /// load 100 MB of LLVM.
+    pub(super) fn is_outweighed(&self, program: Program, usage: &Usage) -> bool {
+        let has_own = (self.nodes.hosts()).any(|id| self.nodes.has_begun(id, program.executable()));
+        let options = self.nodes.options;
+        options.has_tasks
+            && !options.spares_home
+            && !self.kinds.pays_for_code(program, usage, has_own)
+    }
+
+    /// Returns whether process `pid`, which is expected to be short, starts at home now. A long one could never leave,
+    /// so only two of a program are in doubt for each core.
+    pub(super) fn admit_helper(&mut self, pid: Pid) -> bool {
+        let (program, home) = (self.processes[&pid].program, self.nodes.home);
+        if !self.kinds.is_doubted(program) {
+            return true;
+        }
+        let doubted = self.count(|it| it.task.is_doubted && it.program == program);
+        let starts = doubted.all() < 2.0 * self.nodes.cores(home);
+        (self.processes.entry(pid)).and_modify(|process| process.task.is_doubted = starts);
+        starts
+    }
+
+    /// Counts the CPU time of a `process` that is over as home's service to tasks, if it has held no slot beside them:
+    /// each task of a build brings such helpers.
+    fn count_service(&mut self, process: &Process) {
+        let home = self.nodes.home;
+        let is_away = |it: &Process| it.node != home;
+        if process.node == home && !process.is_admitted && self.processes.values().any(is_away) {
+            self.nodes.helped += process.work.clamp(HELPER_SECONDS, STARTED_SECONDS);
+        }
+    }
+
+    /// Returns the whole cores that home needs for the tasks with these `held` slots. A program that could leave does
+    /// not get them: it would keep several hosts waiting.
+    pub(super) fn cores_for_serving(&self, held: &Counts) -> f64 {
+        let busy = |host| held.on(host).min(self.nodes.cores(host));
+        let busy: f64 = self.nodes.hosts().map(busy).sum();
+        match self.nodes.options.has_tasks && busy > 0.0 {
+            true => self.nodes.serving_cores(busy).floor(),
+            false => 0.0,
+        }
+    }
+
     /// Returns the hosts whose cores all have tasks that have run for long. A further task would only hold those up.
     pub(super) fn settled_hosts(&self, now: Duration) -> Vec<NodeId> {
         let is_old = |it: &Process| it.came.is_some_and(|came| now >= came + LONG_TASK);
@@ -120,10 +169,19 @@ impl Slots {
         if let Some(parent) = process.parent.and_then(|it| self.processes.get_mut(&it)) {
             let below = &mut parent.task.below;
             (below.cpu, below.memory) = (below.cpu + tree.cpu, below.memory.max(tree.memory));
+            // Only the first run of a short program is measured.
+            let usual = self.kinds.typical(process.program).map_or(0, |it| it.files);
+            let files = &mut parent.task.files_below;
+            *files = (process.task.files_below.max(run.files).max(usual)).max(*files);
         }
+        self.count_service(process);
         let (program, is_kept) = (process.program, self.kinds.is_kept(process.program));
         if process.has_executed {
+            if run.usage.cpu >= DOUBTED_SECONDS {
+                self.kinds.doubt(program);
+            }
             let usage = if is_kept { run.usage } else { tree };
+            (self.kinds).add_earnings(program, &usage, process.task.files_below);
             let is_lesson = has_ended && usage.may_compute();
             // Runs at home let the traffic of cold caches fade. Otherwise that would keep all later runs at home.
             let own = Run {

@@ -1,6 +1,7 @@
 //! Programs that leave with their children.
 
 use super::*;
+use crate::tuning::LONG_TASK;
 
 const HOST: NodeId = NodeId(1);
 
@@ -107,4 +108,112 @@ fn a_long_task_takes_a_faster_core_but_does_not_wait_for_it_while_home_is_idle()
     finish(&mut job, 20, 1.5);
     execute(&mut job, (21, DRIVER), "sh");
     assert_eq!(job.steps(), [Done::Start(21, Start::Slot(HOST))]);
+}
+
+/// Returns a job in which a run of `cc` has taken so much `cpu` time, and whose driver has then executed ten more.
+fn burst_after_run_of(cpu: f64) -> Job {
+    let mut job = job(2);
+    execute(&mut job, (9, DRIVER), "cc");
+    job.steps();
+    finish(&mut job, 9, cpu);
+    job.spawn(10..20, "cc");
+    job
+}
+
+#[test]
+fn a_burst_of_a_program_that_was_short_does_not_crowd_home() {
+    let mut job = burst_after_run_of(0.01);
+    let helpers = |pids: [Pid; 2]| pids.map(|pid| Done::Start(pid, Start::Helper));
+    assert_eq!(job.steps(), helpers([10, 11]));
+    // One is short again, and one sleeps.
+    finish(&mut job, 10, 0.0);
+    job.0.sampled(11, Usage::default(), || false, NOW);
+    assert_eq!(job.steps(), helpers([12, 13]));
+    job.compute(12, 0.1);
+    assert_eq!(job.steps(), []);
+    job.compute(12, 0.3);
+    let to_host = (14..20).map(|pid| Done::Start(pid, Start::Slot(HOST)));
+    assert_eq!(job.steps(), Vec::from_iter(to_host));
+}
+
+#[test]
+fn a_burst_of_a_tiny_program_starts_at_once() {
+    assert_eq!(burst_after_run_of(0.001).steps().len(), 10);
+}
+
+/// Returns a job with four warm hosts, in which so many `helpers` have run at home beside a task.
+fn after_helpers(helpers: Pid) -> Job {
+    let mut job = after_shell_with(5, &["cc"], true);
+    job.steps();
+    for pid in 100..100 + helpers {
+        execute(&mut job, (pid, DRIVER), "rm");
+        job.steps();
+        job.0.ended(pid);
+    }
+    job.0.nodes.options.spares_home = false;
+    (1..5).for_each(|host| job.0.prepared(NodeId(host), program("sh").executable()));
+    job
+}
+
+#[test]
+fn home_computes_only_while_the_helpers_of_tasks_leave_it_time() {
+    let at_home = |helpers| {
+        let steps = after_helpers(helpers).spawn(21..29, "sh").steps();
+        let is_home = |done: &&Done| matches!(done, Done::Start(_, Start::Slot(HOME)));
+        steps.iter().filter(is_home).count()
+    };
+    assert_eq!([0, 1000].map(at_home), [1, 0]);
+}
+
+#[test]
+fn a_task_waits_for_a_host_while_home_needs_its_core_for_serving() {
+    let mut job = after_helpers(1000);
+    job.spawn(21..24, "sh").steps();
+    job.spawn([24], "sh");
+    let later = NOW + LONG_TASK;
+    assert_eq!(job.0.steps(|_| true, later), []);
+    assert!(job.0.is_waiting(24));
+    job.0.nodes.helped = 0.0;
+    let steps = job.0.steps(|_| true, later).into_iter().map(Done::from);
+    assert_eq!(Vec::from_iter(steps), [Done::Start(24, Start::Slot(HOME))]);
+}
+
+/// Returns how many runs of so much `cpu` time stay at home before one leaves. Each has mapped so many bytes of
+/// `files`, itself or in a child if it `is_wrapped`.
+fn runs_at_home(cpu: f64, files: u64, is_wrapped: bool) -> usize {
+    let mut job = job(2);
+    job.0.nodes.options.spares_home = false;
+    execute(&mut job, (9, DRIVER), "long");
+    job.steps();
+    job.compute(9, 5.0);
+    let stays = |pid: &Pid| {
+        execute(&mut job, (*pid, DRIVER), "tool");
+        if job.steps() == [Done::Start(*pid, Start::Slot(HOST))] {
+            return false;
+        }
+        let worker = pid + Pid::from(is_wrapped);
+        if is_wrapped {
+            execute(&mut job, (worker, *pid), "nm");
+            job.0.release(worker, NOW);
+        }
+        let usage = Usage {
+            cpu,
+            ..Usage::default()
+        };
+        job.0.ends(worker, usage, files, NOW);
+        job.0.ended(worker);
+        job.0.ended(*pid);
+        true
+    };
+    (10..2000).step_by(2).take_while(stays).count()
+}
+
+#[test]
+fn a_short_program_with_much_code_leaves_when_its_runs_have_paid_for_a_copy() {
+    for is_wrapped in [false, true] {
+        let runs = |(cpu, files)| runs_at_home(cpu, files, is_wrapped);
+        let [small, long, short] = [(0.05, 1 << 20), (0.5, 200 << 20), (0.05, 200 << 20)].map(runs);
+        assert_eq!([small, long], [1, 1]);
+        assert!((100..300).contains(&short), "{short}");
+    }
 }
