@@ -22,7 +22,7 @@ use crate::{Options, ideal};
 const UNDER_MOSEXEC: &str =
     r#"run exec mosexec --report --timeline "$TIMELINE" ${STATS:+--stats "$STATS"} $OPTIONS --"#;
 
-const AS_WHOLE: &str = "run exec mosexec --whole --report $OPTIONS --";
+const AS_WHOLE: &str = "run exec mosexec --report $OPTIONS --";
 
 /// What rsync leaves out: the job's tools, which count as installed on the server.
 const TOOLS: &str = "--exclude={/venv,/rust,/cargo,/node-bin,node_modules}";
@@ -146,9 +146,15 @@ impl SetUp {
             SetUp::Whole(_) | SetUp::Large(_) => {
                 let mut command = server::command(rack, &timeout);
                 add_script(&mut command, rack, job, way, AS_WHOLE)?;
+                let given = given.unwrap_or_default();
+                let whole = if given.contains("--tasks") {
+                    ""
+                } else {
+                    "--whole"
+                };
                 command.env(
                     "OPTIONS",
-                    format!("-j --ssh {} {}", server::NAME, given.unwrap_or_default()),
+                    format!("{whole} -j --ssh {} {given}", server::NAME),
                 );
                 Ok(command)
             }
