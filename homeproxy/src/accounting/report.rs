@@ -185,7 +185,8 @@ fn waste_in_words(waste: &Waste) -> String {
             Why::HasSlot => "the core was kept for the job's next program",
             Why::NoMemory => "memory was short",
             Why::NoGain | Why::HomeIdle => "no move would gain time",
-            Why::Locked | Why::KeptHome | Why::MovesAreOff => "options forbade moves",
+            Why::Locked => "running processes do not move under `--lock` or `--tasks`",
+            Why::KeptHome | Why::MovesAreOff => "options forbade moves",
             _ => "processes could not leave: see `mosps --why`",
         };
         match reasons.iter_mut().find(|(known, _)| *known == words) {
