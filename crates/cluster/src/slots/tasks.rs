@@ -85,11 +85,13 @@ impl Slots {
     /// Whether `program`, which computes with this `usage`, is too short for the size of its code: nm takes 40 ms to
     /// load 100 MB of LLVM.
     pub(super) fn is_outweighed(&self, program: Program, usage: &Usage) -> bool {
-        let has_own = (self.nodes.hosts()).any(|id| self.nodes.has_begun(id, program.executable()));
+        let has_own = |id| self.nodes.has_begun(id, program.executable());
         let options = self.nodes.options;
         options.has_tasks
             && !options.spares_home
-            && !self.kinds.pays_for_code(program, usage, has_own)
+            && !self
+                .kinds
+                .pays_for_code(program, usage, self.nodes.hosts().any(has_own))
     }
 
     /// Returns whether process `pid`, which is expected to be short, starts at home now. A long one could never leave,
@@ -116,12 +118,14 @@ impl Slots {
     }
 
     /// Returns the whole cores that home needs for the tasks with these `held` slots. A program that could leave does
-    /// not get them: it would keep several hosts waiting.
+    /// not get them: it would keep several hosts waiting. Long tasks need less than earlier ones suggest, so home's
+    /// load has to confirm the need.
     pub(super) fn cores_for_serving(&self, held: &Counts) -> f64 {
         let busy = |host| held.on(host).min(self.nodes.cores(host));
         let busy: f64 = self.nodes.hosts().map(busy).sum();
+        let load = (self.nodes.home_load() - held.on(self.nodes.home)).max(0.0);
         match self.nodes.options.has_tasks && busy > 0.0 {
-            true => self.nodes.serving_cores(busy).floor(),
+            true => self.nodes.serving_cores(busy).floor().min(load.round()),
             false => 0.0,
         }
     }

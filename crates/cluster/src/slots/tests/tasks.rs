@@ -165,17 +165,32 @@ fn home_computes_only_while_the_helpers_of_tasks_leave_it_time() {
     assert_eq!([0, 1000].map(at_home), [1, 0]);
 }
 
-#[test]
-fn a_task_waits_for_a_host_while_home_needs_its_core_for_serving() {
+/// Returns a job whose hosts all have a task, whose home has so many `runnable` threads, and whose process 24 is new.
+fn with_full_hosts(runnable: f32) -> Job {
     let mut job = after_helpers(1000);
     job.spawn(21..24, "sh").steps();
+    let mut offers = offers(5, Link::LOOPBACK);
+    offers[0].load.runnable = runnable;
+    job.0.offer(&offers, Terms::default(), 0.0);
     job.spawn([24], "sh");
-    let later = NOW + LONG_TASK;
+    job
+}
+
+#[test]
+fn a_task_waits_for_a_host_while_home_needs_its_core_for_serving() {
+    let (mut job, later) = (with_full_hosts(1.0), NOW + LONG_TASK);
     assert_eq!(job.0.steps(|_| true, later), []);
     assert!(job.0.is_waiting(24));
     job.0.nodes.helped = 0.0;
     let steps = job.0.steps(|_| true, later).into_iter().map(Done::from);
     assert_eq!(Vec::from_iter(steps), [Done::Start(24, Start::Slot(HOME))]);
+}
+
+#[test]
+fn an_idle_home_keeps_no_core_for_serving_long_tasks() {
+    let steps = with_full_hosts(0.0).0.steps(|_| true, NOW + LONG_TASK);
+    let steps = Vec::from_iter(steps.into_iter().map(Done::from));
+    assert_eq!(steps, [Done::Start(24, Start::Slot(HOME))]);
 }
 
 /// Returns how many runs of so much `cpu` time stay at home before one leaves. Each has mapped so many bytes of
