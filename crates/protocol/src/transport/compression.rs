@@ -37,6 +37,8 @@ const CPU_PRICE: f64 = 0.25;
 /// The CPU time over which waits for a core are averaged. They are few and long: a quota stops a thread for up to a
 /// tenth of a second.
 const WAITS_OVER: Duration = Duration::from_millis(50);
+/// A longer wait is no sign of load: the process has been stopped.
+const WAIT_MAX: Duration = Duration::from_secs(1);
 /// Weight of what was just measured, against what was measured before.
 const WEIGHT: f64 = 0.25;
 const ZSTD_LEVEL: i32 = 1;
@@ -140,7 +142,9 @@ impl Chooser {
     /// Records that so much `cpu` time of packing has taken the time `elapsed`.
     fn note_waits(&mut self, cpu: Duration, elapsed: Duration) {
         let (span, waited) = (cpu.max(WAITS_OVER), elapsed.saturating_sub(cpu));
-        self.waits += waited.div_duration_f64(span) - self.waits * cpu.div_duration_f64(span);
+        if waited <= WAIT_MAX {
+            self.waits += waited.div_duration_f64(span) - self.waits * cpu.div_duration_f64(span);
+        }
     }
 
     /// Records that a record of `record_bytes` has been encrypted and sent.
@@ -409,6 +413,16 @@ mod tests {
         assert_eq!(methods(125_000_000), [lz4, None, None]);
         assert_eq!(methods(25_000_000), [zstd, lz4, None]);
         assert_eq!(methods(2_500_000), [tight, tight, lz4]);
+    }
+
+    #[test]
+    fn a_sender_that_was_stopped_while_it_packed_goes_on_packing() {
+        let (mut chooser, cpu) = (Chooser::default(), Duration::from_millis(2));
+        chooser.note_packed(Method::Lz4, cpu, 1 << 20, 0.33);
+        chooser.note_sent(Duration::from_millis(1), 1 << 20);
+        chooser.note_rate(25_000_000);
+        chooser.note_waits(cpu, Duration::from_secs(60));
+        assert_eq!(chooser.choose(), Some(Method::Zstd));
     }
 
     #[test]
