@@ -5,6 +5,7 @@ mod hosts;
 mod inherit;
 mod jobserver;
 mod report;
+mod room;
 mod running;
 mod signals;
 mod starting;

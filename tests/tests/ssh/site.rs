@@ -56,7 +56,8 @@ impl Site {
                  printf '%s\\n' 'sshd:x:99:99::/run/sshd:/bin/false' 'user:{PASSWORD}:1234:1234::/run/user:/bin/bash' > /run/passwd && \
                  mount --bind /run/passwd /etc/passwd && \
                  /usr/sbin/sshd -f /dev/null -h {shown}/key -oAuthorizedKeysFile={shown}/key.pub -oStrictModes=no -oPidFile=none -E /run/sshd.log \
-                 -oAllowTcpForwarding={forwards} -oAllowStreamLocalForwarding=no && until ss -Htln | grep -q :22; do sleep 0.01; done"
+                 -oAllowTcpForwarding={forwards} -oAllowStreamLocalForwarding=no \
+                 -oAcceptEnv=HOMENODE_TEST_CORES && until ss -Htln | grep -q :22; do sleep 0.01; done"
             ));
     }
 

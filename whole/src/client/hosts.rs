@@ -7,7 +7,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use cluster::load::Load;
 use node::api::daemon::{Client, Status};
 use node::api::job::HOME_NODE;
 use node::api::job_daemon::{Awaited, Held};
@@ -16,6 +15,7 @@ use node::linger;
 use protocol::transport::key_bytes::{random_bytes, to_hex};
 
 use super::Options;
+use super::room::Room;
 use super::starting::Starting;
 use crate::shared::job::Spec;
 use crate::shared::requests::{self, Request, Use};
@@ -241,31 +241,6 @@ fn among(
         "no host takes guests: see `mosctl doctor`"
     );
     bail!(refusals.join("\nmosexec: "))
-}
-
-/// What a host offers a further job.
-struct Room {
-    /// Its idle cores. On a full host it is the negative number of threads for each core.
-    worth: f32,
-    jobs_max: u32,
-}
-
-impl Room {
-    /// A job counts at once, though the `load` shows it only after a second. Cores with warm caches count double.
-    fn of(load: Option<Load>, container: Option<Use>) -> Room {
-        let Use { jobs, cores, .. } = container.unwrap_or_default();
-        let cores = load.map_or(cores, |load| load.cores.into()).max(1);
-        let busy = load.map_or(0.0, |load| load.runnable).max(jobs as f32);
-        let worth = match cores as f32 - busy {
-            idle @ 0.5.. if container.is_some() => 2.0 * idle,
-            idle @ 0.5.. => idle,
-            _ => -busy / cores as f32,
-        };
-        Room {
-            worth,
-            jobs_max: jobs.max(cores - 1),
-        }
-    }
 }
 
 /// Returns the names that the socket for a host may have. Jobs share a container only if they run the same programs with the same rights.
