@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use homenode_tests::{CleanEnvironment, PATH, mosexec};
 use tempfile::TempDir;
 use testbed::cluster::{Said, wait_for};
+use testbed::hardware::CORES;
 use testbed::hosts::Network;
 
 /// Hash of the user's password, `secret`.
@@ -57,7 +58,7 @@ impl Site {
                  mount --bind /run/passwd /etc/passwd && \
                  /usr/sbin/sshd -f /dev/null -h {shown}/key -oAuthorizedKeysFile={shown}/key.pub -oStrictModes=no -oPidFile=none -E /run/sshd.log \
                  -oAllowTcpForwarding={forwards} -oAllowStreamLocalForwarding=no \
-                 -oAcceptEnv=HOMENODE_TEST_CORES && until ss -Htln | grep -q :22; do sleep 0.01; done"
+                 -oAcceptEnv={CORES} && until ss -Htln | grep -q :22; do sleep 0.01; done"
             ));
     }
 

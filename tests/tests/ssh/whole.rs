@@ -1,5 +1,7 @@
 //! Whole jobs on hosts that have nothing but sshd.
 
+use testbed::hardware::CORES;
+
 use super::site::Site;
 
 #[test]
@@ -74,14 +76,12 @@ fn a_host_that_cannot_serve_is_passed_over_or_named() {
 fn jobs_that_start_together_fill_all_hosts() {
     let Some(site) = Site::of(2) else { return };
     // Both hosts are this machine. Each would sample the load of other tests at another moment.
-    let said = site.sh(
-        1,
-        r#"export HOMENODE_SSH="ssh -oSetEnv=HOMENODE_TEST_CORES=$(nproc)"
-        export HOMENODE_SSH_HOSTS=h2,h3; mkdir begun; n=$((2 * $(nproc)))
+    let idle = format!(r#"export HOMENODE_SSH="ssh -oSetEnv={CORES}=$(nproc)""#);
+    let sweep = r#"export HOMENODE_SSH_HOSTS=h2,h3; mkdir begun; n=$((2 * $(nproc)))
         seq $n | xargs -P $n -I {} mosexec -v --whole --linger 0 sh -c \
             "touch begun/{}; until [ \$(ls begun | wc -l) = $n ]; do sleep 0.05; done" 2> said
-        grep -o 'runs on h.' said | sort -u"#,
-    );
+        grep -o 'runs on h.' said | sort -u"#;
+    let said = site.sh(1, &format!("{idle}; {sweep}"));
     assert_eq!(said, "runs on h2\nruns on h3\n");
     site.await_nothing_left(&[1, 2, 3]);
 }
