@@ -65,6 +65,11 @@ impl Privacy {
             .drain(..self.projects.len().saturating_sub(PROJECTS_MAX));
     }
 
+    /// Whether `directory` is the top of a project.
+    pub fn is_project(&self, directory: &Path) -> bool {
+        self.projects.iter().any(|project| project.top == directory)
+    }
+
     /// Whether the file at a `path` without symbolic links is private. `modes` has its `st_mode`, and then those of the
     /// directories above it.
     pub fn is_private(&self, path: &Path, modes: impl IntoIterator<Item = u32>) -> bool {

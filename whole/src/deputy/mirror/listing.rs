@@ -236,13 +236,14 @@ impl Mirror {
     }
 
     /// A job that has waited for a file or a directory mostly needs the trees around it next, the nearest first. Of a collection it
-    /// needs few trees, but often the top of many.
+    /// needs few trees, but often the top of many. Beside its project lie other projects.
     pub(crate) fn plan_prefetch(&mut self, id: NodeId) {
         let above =
             std::iter::successors(Some(id), |id| self.place(*id).ok().map(|place| place.dir));
         let mut walks = Vec::new();
         for dir in above.filter(|id| self.listing(*id).is_ok()).take(LEVELS) {
-            let is_shallow = self.path(dir).components().count() <= SHALLOW_COMPONENTS;
+            let path = self.path(dir);
+            let is_shallow = path.components().count() <= SHALLOW_COMPONENTS;
             let is_collection = is_shallow
                 || self.subdirectories(dir, SUBDIRECTORIES_MAX + 1).len() > SUBDIRECTORIES_MAX;
             let budget = if is_shallow {
@@ -258,7 +259,7 @@ impl Mirror {
                     is_deep: !is_collection,
                 });
             }
-            if is_collection {
+            if is_collection || self.privacy.is_project(&path) {
                 break;
             }
         }
@@ -307,5 +308,40 @@ impl Mirror {
         };
         let all = listing.directories.iter().map(|(id, _)| *id);
         all.filter(is_wanted).take(count).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shared::journal::Journal;
+
+    /// Returns which of three trees home lists after a miss at `missed`, for a job that works in `own`.
+    fn listed_after(missed: &str) -> [bool; 3] {
+        let home = tempfile::tempdir().unwrap();
+        let all = home.path().canonicalize().unwrap().join("user/projects");
+        let trees = ["own/tests", "other/src", "other/tests"].map(|tree| all.join(tree));
+        (trees.iter().chain([&all.join("own/src")]))
+            .for_each(|it| std::fs::create_dir_all(it).unwrap());
+        let (mut mirror, _) =
+            Mirror::new("/".as_ref(), "host", Journal::new().unwrap(), None).unwrap();
+        mirror.add_project(&all.join("own"), 0o022);
+        let missed = mirror.list_along(&all.join(missed)).unwrap();
+        mirror.plan_prefetch(missed);
+        while prefetch(&mut mirror) {}
+        trees.map(|tree| {
+            let id =
+                (tree.iter()).try_fold(NodeId::ROOT, |at, part| match mirror.step(at, part)? {
+                    Step::To(id) => Some(id),
+                    Step::Link(_) => None,
+                });
+            mirror.listing(id.unwrap()).unwrap().is_complete
+        })
+    }
+
+    #[test]
+    fn other_projects_are_listed_only_after_a_miss_outside_the_own() {
+        assert_eq!(listed_after("own/src"), [true, false, false]);
+        assert_eq!(listed_after("other/src")[1..], [true, true]);
     }
 }
