@@ -3,13 +3,16 @@
 //! A call that takes a name as a lock must not return before the kernel has forgotten all that. But the kernel forgets
 //! a name only under the lock of its directory, which such a call holds. So the call puts up a *fence*: it has the
 //! kernel forget those directories' attributes. The next lookup there asks for them, and waits until the names are
-//! gone.
+//! gone. A name that the kernel has never looked up needs none of that.
 
+use std::hash::BuildHasher;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use foldhash::HashSet;
-use replica::{Effect, NodeId};
+use foldhash::fast::FixedState;
+use replica::{Effect, NodeId, Place};
 use sys::thread::lock;
 
 use super::Files;
@@ -19,8 +22,35 @@ use crate::shared::threads;
 /// The longest wait at a fence. The call that waits may hold the directory's lock itself.
 const FENCED_FOR: Duration = Duration::from_millis(200);
 
+/// Words of [`LookedUp`]. After 100,000 names it takes one in twenty others for one of those.
+const LOOKED_UP_WORDS: usize = 1 << 15;
+
+/// The names that the kernel may have cached, with a file or as missing: a Bloom filter.
+struct LookedUp(Box<[AtomicU64]>);
+
+impl Default for LookedUp {
+    fn default() -> LookedUp {
+        LookedUp((0..LOOKED_UP_WORDS).map(|_| AtomicU64::new(0)).collect())
+    }
+}
+
+impl LookedUp {
+    /// Returns the word of a name, and its bit there.
+    fn bit(&self, dir: NodeId, name: &[u8]) -> (&AtomicU64, u64) {
+        let hash = FixedState::default().hash_one((dir, name));
+        let word = (hash / u64::from(u64::BITS)) as usize % LOOKED_UP_WORDS;
+        (&self.0[word], 1 << (hash % u64::from(u64::BITS)))
+    }
+
+    fn may_have(&self, place: &Place) -> bool {
+        let (word, bit) = self.bit(place.dir, place.name.as_bytes());
+        word.load(SeqCst) & bit != 0
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Stale {
+    looked_up: LookedUp,
     effects: Mutex<Effects>,
     invalidated: Condvar,
 }
@@ -43,8 +73,16 @@ impl Effects {
 }
 
 impl Stale {
+    /// Records that the kernel asks for a name. Call it before the replica is read for the answer.
+    pub(crate) fn note_lookup(&self, dir: NodeId, name: &[u8]) {
+        let (word, bit) = self.looked_up.bit(dir, name);
+        word.fetch_or(bit, SeqCst);
+    }
+
     pub(crate) fn add(&self, effect: Effect) {
-        lock(&self.effects).pending.push(effect);
+        if !matches!(&effect, Effect::StaleName(place) if !self.looked_up.may_have(place)) {
+            lock(&self.effects).pending.push(effect);
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -97,6 +135,7 @@ pub(crate) fn pass_fence(files: &Arc<Files>, id: NodeId, done: impl FnOnce(bool)
         let Stale {
             effects,
             invalidated,
+            ..
         } = &files.stale;
         let is_open = is_open(&threads::wait_within(
             invalidated,
@@ -106,4 +145,18 @@ pub(crate) fn pass_fence(files: &Arc<Files>, id: NodeId, done: impl FnOnce(bool)
         ));
         done(is_open);
     });
+}
+
+#[test]
+fn only_a_name_that_the_kernel_has_looked_up_fences_its_directory() {
+    let (stale, dir) = (Stale::default(), NodeId(7));
+    let fenced_after = |dir, name: &str| {
+        let name = replica::Name::new(name.as_bytes()).unwrap();
+        stale.add(Effect::StaleName(Place { dir, name }));
+        Vec::from_iter(lock(&stale.effects).directories())
+    };
+    stale.note_lookup(dir, b"own.o");
+    assert_eq!(fenced_after(dir, "other.o"), []);
+    assert_eq!(fenced_after(NodeId(8), "own.o"), []);
+    assert_eq!(fenced_after(dir, "own.o"), [dir]);
 }

@@ -121,6 +121,7 @@ impl Server {
         (parent, name): (INodeNo, &OsStr),
         reply: ReplyEntry,
     ) {
+        (self.files.stale).note_lookup(self.node(parent), name.as_bytes());
         let point = self.point(parent, name);
         if point.is_some() || self.files.points.stat(self.node(parent)).is_some() {
             return self.entry(reply).answer(Ok(point), FOREVER);
