@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Mutex;
 
 use memchr::memmem;
-use object::read::elf::ElfFile64;
+use object::read::elf::{ElfFile64, ElfSymbol64};
 use object::{Endianness, Object, ObjectSection, ObjectSymbol, ReadCache};
 use sys::thread::lock;
 
@@ -19,6 +19,19 @@ use crate::process::new_program;
 const EXECUTABLE_BYTES_MAX: u64 = 256 << 20;
 /// Most executables that are remembered; beyond that all are forgotten.
 const KNOWN_MAX: usize = 256;
+/// The functions that return what children have used.
+const USAGE_FUNCTIONS: [&str; 4] = ["getrusage", "times", "wait3", "wait4"];
+/// The runtime libraries of C and C++, which call none of those unasked.
+const RUNTIME_LIBRARIES: [&str; 8] = [
+    "ld-linux-x86-64",
+    "libc",
+    "libdl",
+    "libgcc_s",
+    "libm",
+    "libpthread",
+    "librt",
+    "libstdc++",
+];
 
 /// Identity of a file's content: device, inode, size, and time of the last change.
 type Identity = (u64, u64, u64, (i64, i64));
@@ -32,6 +45,8 @@ pub(crate) struct Imports {
     pub(crate) leak_check: bool,
     /// getrusage(2) or times(2).
     usage: bool,
+    /// It reaps by waitpid(3), and has neither a function nor a library by which it could ask for a child's usage.
+    only_reaps: bool,
     /// The event loop of libuv, directly or by Node's library. A static Node shows that only by its name.
     pub(crate) libuv: bool,
 }
@@ -67,6 +82,12 @@ impl Known {
     pub(crate) fn asks_usage(&self, pid: i32) -> bool {
         let known = self.remembered(new_program::executable(pid).as_ref());
         known.is_none_or(|imports| imports.usage)
+    }
+
+    /// Returns whether that program is known to have no way of asking, as make and ninja have none.
+    pub(crate) fn only_reaps(&self, pid: i32) -> bool {
+        let known = self.remembered(new_program::executable(pid).as_ref());
+        known.is_some_and(|imports| imports.only_reaps)
     }
 
     /// Returns whether that program has libuv.
@@ -124,10 +145,18 @@ fn imports_of(file: File) -> Imports {
         .and_then(|section| section.data().ok())
         .unwrap_or_default();
     let has = |name: &[u8]| memmem::find(names, name).is_some();
-    let mut symbols = elf.dynamic_symbols();
+    let imports = |function: &str| {
+        let is_it =
+            |symbol: ElfSymbol64<_, _>| symbol.is_undefined() && symbol.name() == Ok(function);
+        has(format!("{function}\0").as_bytes()) && elf.dynamic_symbols().any(is_it)
+    };
+    let mut libraries = (names.split(|byte| *byte == 0))
+        .filter_map(|name| Some(str::from_utf8(name).ok()?.split_once(".so")?.0));
     Imports {
-        ptrace: has(b"ptrace\0")
-            && symbols.any(|symbol| symbol.is_undefined() && symbol.name_bytes() == Ok(b"ptrace")),
+        ptrace: imports("ptrace"),
+        only_reaps: imports("waitpid")
+            && !USAGE_FUNCTIONS.into_iter().any(imports)
+            && libraries.all(|name| RUNTIME_LIBRARIES.contains(&name)),
         // Libraries of gcc, and a function that clang puts into the program.
         leak_check: [&b"libasan.so"[..], b"liblsan.so", b"__lsan_do_leak_check\0"]
             .into_iter()
@@ -161,6 +190,17 @@ mod tests {
         };
         assert_eq!(known.look(File::open("/bin/sh")?), shell);
         assert_eq!(lock(&known.0).len(), 2);
+        Ok(())
+    }
+
+    #[test]
+    fn a_program_only_reaps_if_it_has_no_way_to_ask_for_usage() -> std::io::Result<()> {
+        let only_reaps = |path| File::open(path).map(|file| imports_of(file).only_reaps);
+        assert!(only_reaps("/usr/bin/xargs")?);
+        // These import times(3); have another library; and do not reap by the C library.
+        for other in ["/usr/bin/perl", "/usr/bin/find", "/usr/bin/true"] {
+            assert!(!only_reaps(other)?, "{other}");
+        }
         Ok(())
     }
 

@@ -94,7 +94,12 @@ impl Tracer {
                 self.watch_running(tid);
             }
         }
-        if self.job.setup.tasks.is_some() || self.job.debuggers.asks_usage(parent) {
+        let programs = &self.job.debuggers;
+        let may_ask = match self.job.setup.tasks {
+            Some(_) => !programs.only_reaps(parent),
+            None => programs.asks_usage(parent),
+        };
+        if may_ask {
             self.watch_running(parent);
             if let Some(watched) =
                 (self.tracees.get_mut(&parent)).and_then(|of| of.watched.as_mut())
