@@ -461,7 +461,12 @@ impl Mapped {
     }
 
     fn release(&self, pid: i32, is_meant: impl Fn(&Kept) -> bool) {
-        lock(&self.kept).retain(|_, kept| {
+        let mut all = lock(&self.kept);
+        // Each process of the job comes here twice, and a notice is a system call.
+        if all.is_empty() {
+            return;
+        }
+        all.retain(|_, kept| {
             if is_meant(kept) {
                 kept.by.remove(&pid);
             }
@@ -471,6 +476,7 @@ impl Mapped {
             }
             is_needed
         });
+        drop(all);
         self.changed.notify_all();
     }
 

@@ -143,16 +143,9 @@ impl Tasks {
         new: &NewProgram,
     ) -> (program::Program, bool) {
         let link = |name| std::fs::read_link(format!("/proc/{pid}/{name}")).unwrap_or_default();
-        let path = sys::invocation::executed_path(pid).unwrap_or_default();
-        let file = match new
-            .arguments
-            .iter()
-            .skip(1)
-            .take(2)
-            .any(|word| *word == path)
-        {
-            true => link("cwd").join(OsStr::from_bytes(&path)),
-            false => link("exe"),
+        let file = match script(pid, new) {
+            Some(path) => link("cwd").join(OsStr::from_bytes(&path)),
+            None => link("exe"),
         };
         let is_own = self.own_directories.iter().any(|it| file.starts_with(it));
         let (file, of_parent) = (file.as_os_str().as_bytes(), format!("{parent:?}"));
@@ -160,6 +153,18 @@ impl Tasks {
         let arguments = new.arguments.get(1..).unwrap_or_default();
         (program::Program::of_task(family, file, arguments), is_own)
     }
+}
+
+/// Returns the path of the `new` program of process `pid`, if that is a script. The kernel has then put the path of the
+/// interpreter and at most one option before it.
+fn script(pid: i32, new: &NewProgram) -> Option<Vec<u8>> {
+    let (interpreter, rest) = new.arguments.split_first()?;
+    let may_be_script = interpreter.contains(&b'/') && !rest.is_empty();
+    let path = may_be_script.then(|| sys::invocation::executed_path(pid).ok())??;
+    rest.iter()
+        .take(2)
+        .any(|word| *word == path)
+        .then_some(path)
 }
 
 /// Returns the file that process `pid` has executed, and takes what the kernel has added for a script out of its
