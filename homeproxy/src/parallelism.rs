@@ -183,7 +183,10 @@ impl Parallelism {
             false => (cores, with_spare(0.0)),
         };
         // Tools that count cores start tasks, too, which wait for their files.
-        let cores = if self.has_tasks { commands } else { cores };
+        let (cores, processes) = match self.has_tasks && cores > used {
+            true => (commands, processes.saturating_add(used)),
+            false => (cores, processes),
+        };
         let [cores, commands, processes] =
             [cores, commands, processes].map(|it| given.unwrap_or(it).clamp(1, JOBS_MAX));
         Numbers {

@@ -129,7 +129,14 @@ pub(crate) fn estimate(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> Opti
 
     // Measured loads have fractions.
     let is_full = (ours + others).round() > (cores - threads).max(0.0);
-    let is_shared = is_full && matches!(request.stage, Stage::Running(_) | Stage::Program);
+    let is_shared = match nodes.options.has_tasks {
+        // A task waits for those of its own job.
+        true => is_full && others.round() > 0.0,
+        false => {
+            is_full && matches!(request.stage, Stage::Running(_) | Stage::Program)
+                || request.pool.on(id) >= cores
+        }
+    };
     let is_cold = |executable| !request.is_running() && !nodes.has_files(id, executable);
     let arrives = !is_here || !request.is_running();
     let factors = [
@@ -138,7 +145,7 @@ pub(crate) fn estimate(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> Opti
             !is_home && request.inputs.is_some_and(|host| host != id),
             COLD,
         ),
-        (is_shared || request.pool.on(id) >= cores, SHARED),
+        (is_shared, SHARED),
         (arrives && !has_memory(id, request, nodes), THRASHING),
     ];
     let applying = factors.iter().filter(|(applies, _)| *applies);

@@ -383,6 +383,10 @@ impl Nodes {
         }
     }
 
+    pub(crate) fn has_started_any(&self) -> bool {
+        self.first_start.is_some()
+    }
+
     /// Records that files are sent from `now` on. Returns `false` if they have been, or it is too early.
     pub(crate) fn begin_files(
         &mut self,

@@ -70,6 +70,8 @@ pub struct Slots {
     examined: BTreeSet<Pool>,
     /// Executables whose next processes will need hosts.
     foreseen: BTreeSet<Executable>,
+    /// Whether a build or a runner has started, for whose tasks no host has been started yet.
+    expects_tasks: bool,
     /// Until when new programs are expected to take the free slots.
     placing_until: Duration,
     /// Whether a process has just freed a slot; when one has before, unless a new program has followed; and whether programs follow.
@@ -115,6 +117,7 @@ impl Slots {
             home_idle: Some(Duration::ZERO),
             objection: Why::Unknown,
             foreseen: BTreeSet::new(),
+            expects_tasks: false,
             has_forked_since_offer: false,
             has_overlapped_since_offer: false,
             ended_cpu: 0.0,
@@ -194,6 +197,7 @@ impl Slots {
                 self.prepare(host, executable, now, &mut steps);
             }
         }
+        self.start_first_host(now, &mut steps);
         if self.nodes.options.places {
             self.renew_patience(now);
         }

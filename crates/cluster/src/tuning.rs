@@ -70,6 +70,15 @@ pub(crate) const SPARE_WORK: (f64, f64) = (0.25, 2.0);
 /// Age from which a task gets its core for itself. The gap behind it is then small beside it, and the job may be
 /// waiting for it.
 pub(crate) const LONG_TASK: Duration = Duration::from_secs(2);
+/// Share of a core that the waits of a host's tasks must leave, for a further task to start there. Filling a smaller
+/// gap gains less than an early choice of the host risks.
+pub(crate) const WORTH_FILLING: f64 = 0.05;
+/// Longest wait for a core of a program that the job runs natively, too. It may have a timeout, or a partner.
+pub(crate) const QUEUED_MAX: Duration = Duration::from_secs(2);
+/// Age at which a build gets its first host, ahead of any task. One that has nothing to do is over before.
+pub(crate) const FIRST_HOST_AFTER: Duration = Duration::from_millis(100);
+/// Time in which a host is prepared if its cache has the code.
+pub(crate) const WARM_WITHIN: Duration = Duration::from_secs(1);
 
 // Hosts.
 

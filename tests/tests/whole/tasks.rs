@@ -59,6 +59,26 @@ END
 }
 
 #[test]
+fn a_shell_learns_what_the_tasks_of_its_build_have_used() {
+    let said = printed(
+        r#"printf 'all: a b c\na b c:\n\t@./task\n' > Makefile; export TIMEFORMAT='%U %S'
+        job 'make; { time X="print(where)" make -j1; } 2> times'
+        awk '{ print ($1 + $2 >= 0.45) }' times"#,
+    );
+    assert_eq!(said, "there\nthere\nthere\n1\n");
+}
+
+#[test]
+fn a_build_that_ends_while_its_host_starts_says_nothing_and_leaves_nothing() {
+    let said = printed(
+        r#"for time in 0 0.1 0.15 0.2 0.4; do printf 'all:\n\t@sleep %s; echo done\n' $time > Makefile
+            mosexec --tasks --embedded 2 --linger 0 make 2>&1
+        done"#,
+    );
+    assert_eq!(said, "done\n".repeat(5));
+}
+
+#[test]
 fn a_build_has_the_native_result_and_a_task_gets_a_jobserver() {
     let said = printed(
         r#"printf 'all: a b c d\n\t@cat $^ | sort | uniq -c\n%%:\n\t+@./task > $@\nMakefile: ;\n' > Makefile

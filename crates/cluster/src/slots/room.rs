@@ -65,6 +65,8 @@ impl Slots {
             let waits = guests.on(node) / busy.on(node).max(f64::EPSILON) - 1.0;
             let slots = match node == nodes.home {
                 true if nodes.options.spares_home && nodes.open(now).count() > 1 => 0,
+                // The short programs between two tasks wait for home's cores. They must not take a host's turn.
+                true if nodes.options.has_tasks && nodes.has_hosts() => given.unwrap_or(2 * cores),
                 true => given.unwrap_or(cores),
                 false => given.unwrap_or(cores + spare_work(cores, waits)),
             };

@@ -24,7 +24,9 @@ const EXAMINED_MAX: usize = 32;
 struct Pass {
     /// The slots that are held.
     held: Counts,
-    /// The cores that they keep busy, and those that the processes ahead in the queue wait for.
+    /// The cores that they keep busy.
+    busy: Counts,
+    /// Those, and the cores that the processes ahead in the queue wait for.
     taken: Counts,
     /// The workers of each pool, counted in that way.
     pools: HashMap<Pool, Counts>,
@@ -88,10 +90,12 @@ impl Slots {
     ) -> Option<Decision> {
         let prescribed = choice::prescribe(birth, &self.nodes);
         let node = prescribed.map_or(self.nodes.home, |(node, _)| node);
-        let process = Process::executing(program, node, self.remove(pid, false));
+        let mut process = Process::executing(program, node, self.remove(pid, false));
+        process.task.executed = now;
         self.processes.insert(pid, process);
         if birth.drives {
             self.keep_at_home(pid);
+            self.expects_tasks = self.nodes.options.has_tasks;
         }
         if self.is_worker(program.forked()) {
             self.foreseen.insert(program.executable());
@@ -192,6 +196,20 @@ impl Slots {
         )
     }
 
+    /// Returns the host on which a long program would finish soonest.
+    pub(super) fn likely_host(&self, now: Duration) -> Option<NodeId> {
+        let (none, home) = (&Counts::default(), self.nodes.home);
+        let usage = Usage {
+            cpu: LONG_SECONDS,
+            ..Usage::default()
+        };
+        let request = Request {
+            barred: &[home],
+            ..self.request(Nature::Computes, usage, none, none)
+        };
+        Some(choice::choose(&request, &self.nodes, now).node).filter(|node| *node != home)
+    }
+
     fn request<'a>(
         &self,
         nature: Nature,
@@ -236,7 +254,8 @@ impl Slots {
         // More guests would not get their data any sooner.
         let round_trips = Traffic::of_round_trips(usage.traffic.round_trips);
         let waits = route.map_or(0.0, |it| it.starting() + it.waiting(&round_trips));
-        1.0 / (1.0 + (waits / usage.cpu.max(f64::EPSILON)).min(SPARE_WORK.1))
+        let cpu = usage.cpu * self.nodes.speed(self.nodes.home) / self.nodes.speed(node);
+        1.0 / (1.0 + (waits / cpu.max(f64::EPSILON)).min(SPARE_WORK.1))
     }
 
     /// Returns the cores that the job keeps busy on each node.
@@ -253,8 +272,10 @@ impl Slots {
 
     fn begin_pass(&self, now: Duration) -> Pass {
         let holders = self.processes.values().filter(|it| it.holds_slot());
+        let busy = self.busy();
         Pass {
-            taken: self.busy(),
+            taken: busy.clone(),
+            busy,
             held: self.held(),
             pools: HashMap::new(),
             commands: holders.filter_map(|holder| holder.command).collect(),
@@ -284,10 +305,12 @@ impl Slots {
         let executable = self.processes[&pid].program.executable();
         if self.takes_home_meanwhile(&pass.held)
             && !self.prepare(decision.node, executable, now, steps)
+            && !self.is_worth_awaiting(&decision, executable, now)
         {
             (decision.node, decision.why) = (self.nodes.home, Why::HomeIdle);
         }
-        let node = decision.node;
+        let (node, is_patient) = (decision.node, self.is_patient(pid, &usage, now));
+        let may_wait = || is_patient || may_wait();
         if node == self.nodes.home {
             if pass.held.on(node) >= self.nodes.cores(node) {
                 self.objection = decision.why;
@@ -300,13 +323,19 @@ impl Slots {
                 return None;
             }
         } else {
-            pass.taken
-                .add(node, self.share_of_core(&usage, node, &pass.taken));
+            let share = self.share_of_core(&usage, node, &pass.taken);
+            pass.taken.add(node, share);
             if !self.prepare(node, executable, now, steps) {
                 self.objection = Why::Waits;
                 pass.awaiting_hosts += 1;
                 return None;
+            } else if self.is_full_of_tasks(node, &pass.busy)
+                && !self.has_begun(pid, pass)
+                && may_wait()
+            {
+                return None;
             }
+            pass.busy.add(node, share);
             self.hold(pid, node, usage, pass);
         }
         // Without hosts it is planned with its pool when one comes.
@@ -350,14 +379,18 @@ impl Slots {
         may_wait: impl FnOnce() -> bool,
         now: Duration,
     ) -> bool {
-        let (home, command) = (self.nodes.home, self.processes[&pid].command);
-        let has_begun = command.is_some_and(|command| pass.commands.contains(&command));
+        let (home, has_begun) = (self.nodes.home, self.has_begun(pid, pass));
         pass.taken.add(home, 1.0);
         let starts = self.admit_at_home(usage.memory, &pass.held, || !has_begun && may_wait(), now);
         if starts {
             self.hold(pid, home, usage, pass);
         }
         starts
+    }
+
+    /// Whether another process of the command of process `pid` holds a slot.
+    fn has_begun(&self, pid: Pid, pass: &Pass) -> bool {
+        (self.processes[&pid].command).is_some_and(|command| pass.commands.contains(&command))
     }
 
     /// Sets a core of `node` aside for process `pid`, and its memory.

@@ -6,12 +6,16 @@
 use std::time::Duration;
 
 use super::process::{Process, State};
-use super::{Pid, Slots};
+use super::{Pid, Slots, Step};
+use crate::explanation::Decision;
 use crate::learned::{Run, Usage};
 use crate::load::NodeId;
 use crate::nodes::Counts;
-use crate::program::Program;
-use crate::tuning::{DOUBTED_SECONDS, HELPER_SECONDS, LONG_TASK, STARTED_SECONDS};
+use crate::program::{Executable, Program};
+use crate::tuning::{
+    DOUBTED_SECONDS, FIRST_HOST_AFTER, HELPER_SECONDS, LONG_TASK, QUEUED_MAX, STARTED_SECONDS,
+    WARM_WITHIN, WORTH_FILLING,
+};
 
 /// A process as a possible task.
 #[derive(Debug, Clone, Copy, Default)]
@@ -22,6 +26,8 @@ pub(super) struct Task {
     pub(super) inputs: Option<NodeId>,
     /// Whether it has started at home as a short program, and may yet turn out to be a long one.
     pub(super) is_doubted: bool,
+    /// When it has executed its program.
+    pub(super) executed: Duration,
     /// What its descendants have used that have ended.
     below: Usage,
     /// The most bytes of files that one of them has mapped.
@@ -76,10 +82,51 @@ impl Slots {
         1 + self.nodes.idle_cores(id, &self.held()).max(0.0) as u32
     }
 
-    /// Whether a task starts at home instead of waiting until its host is prepared. These slots are `held`.
+    /// Starts the host that the first task is likely to get, while a build is still reading its plan.
+    pub(super) fn start_first_host(&mut self, now: Duration, steps: &mut Vec<Step>) {
+        if self.expects_tasks && now >= FIRST_HOST_AFTER && self.nodes.has_hosts() {
+            self.expects_tasks = false;
+            if let Some(host) = self
+                .likely_host(now)
+                .filter(|_| !self.nodes.has_started_any())
+            {
+                self.prepare(host, Program::default().executable(), now, steps);
+            }
+        }
+    }
+
+    /// Whether home has a core for a task whose host is not prepared. These slots are `held`.
     pub(super) fn takes_home_meanwhile(&self, held: &Counts) -> bool {
         let (options, home) = (self.nodes.options, self.nodes.home);
         options.has_tasks && !options.spares_home && held.on(home) < self.nodes.cores(home)
+    }
+
+    /// Whether the host of a `decision` may have `executable` in its cache, and is so much faster than an idle home that
+    /// the wait for it has not used up the gain.
+    pub(super) fn is_worth_awaiting(
+        &self,
+        decision: &Decision,
+        executable: Executable,
+        now: Duration,
+    ) -> bool {
+        let since = self.nodes.sending_since(decision.node, executable);
+        let waited = since.map(|since| now.saturating_sub(since));
+        waited.is_some_and(|it| it < WARM_WITHIN && it.as_secs_f64() < decision.figures.saved)
+    }
+
+    /// Whether process `pid`, which will have this `usage`, has waited for a core for less time than sharing one would
+    /// cost it. A task never moves, so the first core that is free is a better place than any that is chosen now.
+    pub(super) fn is_patient(&self, pid: Pid, usage: &Usage, now: Duration) -> bool {
+        let waited = now.saturating_sub(self.processes[&pid].task.executed);
+        self.nodes.options.has_tasks
+            && self.nodes.has_hosts()
+            && waited < QUEUED_MAX
+            && waited.as_secs_f64() < usage.cpu
+    }
+
+    /// Whether the tasks that keep so many cores `busy` leave `host` no time for a further one.
+    pub(super) fn is_full_of_tasks(&self, host: NodeId, busy: &Counts) -> bool {
+        self.nodes.options.has_tasks && self.nodes.cores(host) - busy.on(host) < WORTH_FILLING
     }
 
     /// Whether `program`, which computes with this `usage`, is too short for the size of its code: nm takes 40 ms to
@@ -191,7 +238,7 @@ impl Slots {
             let own = Run {
                 usage,
                 is_measured: true,
-                ..run
+                files: run.files.max(process.task.files_below),
             };
             self.kinds.add_special(program, own, is_lesson);
             // A shell has computed nothing itself, so its next script is watched at home first.

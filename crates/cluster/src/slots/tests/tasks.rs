@@ -1,7 +1,7 @@
 //! Programs that leave with their children.
 
 use super::*;
-use crate::tuning::LONG_TASK;
+use crate::tuning::{LONG_TASK, QUEUED_MAX, WARM_WITHIN};
 
 const HOST: NodeId = NodeId(1);
 
@@ -90,24 +90,115 @@ fn of_equal_hosts_a_task_takes_the_one_with_its_inputs() {
     for host in [NodeId(1), NodeId(2)] {
         let mut job = after_shell_with(3, &["cc"], true);
         job.0.locate_inputs(20, Some(host));
+        assert_eq!(job.steps_at(NOW * 2), [Done::Prepare(host)]);
         assert_eq!(job.steps(), [Done::Start(20, Start::Slot(host))]);
     }
 }
 
-#[test]
-fn a_long_task_takes_a_faster_core_but_does_not_wait_for_it_while_home_is_idle() {
-    let mut job = after_shell_with(2, &["cc", "as", "ld"], true);
+/// Returns a job with an idle home and a cold host of this `speed`, whose process 20 will compute for `cpu` seconds.
+fn beside_host_of(speed: f32, cpu: f64) -> Job {
+    let mut job = job(2);
+    execute(&mut job, (9, DRIVER), "cc");
+    job.steps();
+    finish(&mut job, 9, cpu);
     let mut offers = offers(2, Link::LOOPBACK);
-    offers[1].load.speed *= 2.0;
+    offers[1].load.speed *= speed;
     job.0.offer(&offers, Terms::default(), 0.0);
     job.0.nodes.options.spares_home = false;
+    job.spawn([20], "cc");
+    job
+}
+
+/// Returns the starts at `now`, while no further host becomes ready.
+fn starts(job: &mut Job, now: Duration) -> Vec<Done> {
+    let all = job.0.steps(|_| false, now).into_iter().map(Done::from);
+    Vec::from_iter(all.filter(|done| matches!(done, Done::Start(..))))
+}
+
+#[test]
+fn an_idle_home_waits_for_a_faster_host_only_while_that_may_be_warm_and_would_gain() {
+    let at_home = [Done::Start(20, Start::Slot(HOME))];
+    assert_eq!(starts(&mut beside_host_of(1.0, 60.0), NOW), at_home);
+    for (cpu, longest) in [(60.0, WARM_WITHIN), (0.4, WARM_WITHIN / 3)] {
+        let mut job = beside_host_of(4.0, cpu);
+        assert_eq!(starts(&mut job, NOW), []);
+        assert_eq!(starts(&mut job, NOW + longest / 2), []);
+        assert_eq!(starts(&mut job, NOW + longest), at_home);
+    }
+}
+
+#[test]
+fn also_a_short_task_leaves_an_idle_home_for_a_faster_core() {
+    let on_host = [Done::Start(20, Start::Slot(HOST))];
+    assert_eq!(beside_host_of(4.0, 0.2).steps(), on_host);
+}
+
+#[test]
+fn a_slow_home_takes_no_task_that_a_host_finishes_sooner_behind_its_queue() {
+    let mut job = beside_host_of(4.0, 1.0);
+    assert_eq!(job.steps(), [Done::Start(20, Start::Slot(HOST))]);
+    assert_eq!(job.spawn(21..23, "cc").steps(), []);
     assert_eq!(
-        job.steps_at(NOW),
-        [Done::Prepare(HOST), Done::Start(20, Start::Slot(HOME))]
+        job.spawn([23], "cc").steps(),
+        [Done::Start(23, Start::Slot(HOME))]
     );
-    finish(&mut job, 20, 1.5);
-    execute(&mut job, (21, DRIVER), "sh");
-    assert_eq!(job.steps(), [Done::Start(21, Start::Slot(HOST))]);
+}
+
+/// Returns a job whose two nodes have a task each, and in which process 22 has waited since `NOW`.
+fn with_one_waiting(cpu: f64) -> Job {
+    let mut job = beside_host_of(1.0, cpu);
+    let both = [(20, HOME), (21, HOST)].map(|(pid, node)| Done::Start(pid, Start::Slot(node)));
+    assert_eq!(job.spawn(21..23, "cc").steps(), both);
+    job
+}
+
+#[test]
+fn a_task_takes_the_first_core_that_is_free() {
+    for (first, node) in [(20, HOME), (21, HOST)] {
+        let mut job = with_one_waiting(1.0);
+        finish(&mut job, first, 1.0);
+        assert_eq!(job.steps(), [Done::Start(22, Start::Slot(node))]);
+    }
+}
+
+#[test]
+fn a_program_that_would_run_natively_waits_for_no_longer_than_it_computes_or_the_limit() {
+    for (cpu, longest) in [(1.0, Duration::from_secs(1)), (60.0, QUEUED_MAX)] {
+        let mut job = with_one_waiting(cpu);
+        assert_eq!(starts(&mut job, NOW + longest / 2), []);
+        assert_eq!(starts(&mut job, NOW + longest).len(), 1);
+    }
+}
+
+#[test]
+fn a_build_starts_one_host_before_its_first_task() {
+    let mut job = job(4);
+    assert_eq!(job.steps_at(Duration::ZERO), []);
+    assert_eq!(job.steps_at(NOW), [Done::Prepare(HOST)]);
+    execute(&mut job, (10, DRIVER), "make");
+    assert_eq!(job.steps_at(NOW * 9), []);
+}
+
+#[test]
+fn the_next_job_knows_how_much_code_the_children_of_a_program_have() {
+    let mut first = job(2);
+    run_tool(&mut first, 10, (0.05, 200 << 20), true);
+    let mut next = beside_host_of(1.0, 5.0);
+    next.steps();
+    next.0.remember(&first.0.take_lessons());
+    execute(&mut next, (30, DRIVER), "tool");
+    assert_eq!(next.steps(), [Done::Start(30, Start::Helper)]);
+}
+
+#[test]
+fn other_arguments_do_not_send_a_short_program_with_much_code_away() {
+    let mut job = beside_host_of(1.0, 5.0);
+    job.steps();
+    run_tool(&mut job, 30, (0.05, 200 << 20), false);
+    job.0.forked(32, DRIVER);
+    let other = Program::new(b"tool", &["--other"]);
+    job.0.executed(32, other, &Birth::default(), NOW);
+    assert_eq!(job.steps(), [Done::Start(32, Start::Helper)]);
 }
 
 /// Returns a job in which a run of `cc` has taken so much `cpu` time, and whose driver has then executed ten more.
@@ -132,8 +223,10 @@ fn a_burst_of_a_program_that_was_short_does_not_crowd_home() {
     job.compute(12, 0.1);
     assert_eq!(job.steps(), []);
     job.compute(12, 0.3);
+    let mut started = job.steps();
+    started.extend(starts(&mut job, NOW + QUEUED_MAX));
     let to_host = (14..20).map(|pid| Done::Start(pid, Start::Slot(HOST)));
-    assert_eq!(job.steps(), Vec::from_iter(to_host));
+    assert_eq!(started, Vec::from_iter(to_host));
 }
 
 #[test]
@@ -193,33 +286,36 @@ fn an_idle_home_keeps_no_core_for_serving_long_tasks() {
     assert_eq!(steps, [Done::Start(24, Start::Slot(HOME))]);
 }
 
-/// Returns how many runs of so much `cpu` time stay at home before one leaves. Each has mapped so many bytes of
+/// Runs a tool as process `pid` for so much `cpu` time, and returns whether that was at home. It maps so many bytes of
 /// `files`, itself or in a child if it `is_wrapped`.
+fn run_tool(job: &mut Job, pid: Pid, (cpu, files): (f64, u64), is_wrapped: bool) -> bool {
+    execute(job, (pid, DRIVER), "tool");
+    if job.steps() == [Done::Start(pid, Start::Slot(HOST))] {
+        return false;
+    }
+    let worker = pid + Pid::from(is_wrapped);
+    if is_wrapped {
+        execute(job, (worker, pid), "nm");
+        job.0.release(worker, NOW);
+    }
+    let usage = Usage {
+        cpu,
+        ..Usage::default()
+    };
+    job.0.ends(worker, usage, files, NOW);
+    job.0.ended(worker);
+    job.0.ended(pid);
+    true
+}
+
+/// Returns how many such runs stay at home before one leaves.
 fn runs_at_home(cpu: f64, files: u64, is_wrapped: bool) -> usize {
     let mut job = job(2);
     job.0.nodes.options.spares_home = false;
     execute(&mut job, (9, DRIVER), "long");
     job.steps();
     job.compute(9, 5.0);
-    let stays = |pid: &Pid| {
-        execute(&mut job, (*pid, DRIVER), "tool");
-        if job.steps() == [Done::Start(*pid, Start::Slot(HOST))] {
-            return false;
-        }
-        let worker = pid + Pid::from(is_wrapped);
-        if is_wrapped {
-            execute(&mut job, (worker, *pid), "nm");
-            job.0.release(worker, NOW);
-        }
-        let usage = Usage {
-            cpu,
-            ..Usage::default()
-        };
-        job.0.ends(worker, usage, files, NOW);
-        job.0.ended(worker);
-        job.0.ended(*pid);
-        true
-    };
+    let stays = |pid: &Pid| run_tool(&mut job, *pid, (cpu, files), is_wrapped);
     (10..2000).step_by(2).take_while(stays).count()
 }
 
