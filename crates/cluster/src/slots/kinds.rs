@@ -87,8 +87,7 @@ impl Kinds {
     pub(super) fn remember(&mut self, entries: &[Entry]) {
         for entry in entries.iter().take(PROGRAMS_MAX / 2) {
             let kind = self.programs.entry(entry.program()).or_default();
-            let record = kind.record.get_or_insert_with(|| entry.record());
-            kind.files_below = kind.files_below.max(record.typical.files);
+            kind.record.get_or_insert_with(|| entry.record());
         }
     }
 
@@ -153,13 +152,17 @@ impl Kinds {
     /// Whether the runs of `program` so far, and a few more with this `usage`, pay for copying its code. `has_own`: a
     /// host has that of its own executable.
     pub(super) fn pays_for_code(&self, program: Program, usage: &Usage, has_own: bool) -> bool {
+        let files = |kind: &Kind| Some(kind.record?.typical.files).filter(|bytes| *bytes > 0);
         let similar = self.programs.get(&program);
-        let kinds = [similar, self.executables.get(&program.executable())];
-        let own = (kinds.into_iter().filter(|_| !has_own))
-            .find_map(|kind| Some(kind?.record?.typical.files).filter(|bytes| *bytes > 0));
+        // The runs of a program count with their descendants, and those of an executable without.
+        let own = self.executables.get(&program.executable()).and_then(files);
+        let all = similar.and_then(files).or(own).unwrap_or(0);
+        let lacking = match has_own {
+            true => all.saturating_sub(own.unwrap_or(all)),
+            false => all,
+        };
         let (earned, below) = similar.map_or((0.0, 0), |kind| (kind.earned, kind.files_below));
-        earned + f64::from(RUNS) * usage.margin()
-            >= distance::serving_code(below.max(own.unwrap_or(0)))
+        earned + f64::from(RUNS) * usage.margin() >= distance::serving_code(below.max(lacking))
     }
 
     pub(super) fn is_doubted(&self, program: Program) -> bool {

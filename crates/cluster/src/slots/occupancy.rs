@@ -67,9 +67,10 @@ impl Slots {
     }
 
     fn wasted(&self) -> Option<(Why, Vec<NodeId>)> {
-        let (nodes, present) = (&self.nodes, self.present());
+        let (nodes, mut present) = (&self.nodes, self.present());
         let is_crowded = |(node, threads)| threads > nodes.cores(node);
         let do_wait = !self.waiting.is_empty() || present.iter().any(is_crowded);
+        present.add(nodes.home, self.cores_for_serving(&present));
         // Measured loads have fractions.
         let idle = nodes
             .ids()

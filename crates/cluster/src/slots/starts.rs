@@ -333,6 +333,7 @@ impl Slots {
                 && !self.has_begun(pid, pass)
                 && may_wait()
             {
+                self.objection = Why::NoGain;
                 return None;
             }
             pass.busy.add(node, share);

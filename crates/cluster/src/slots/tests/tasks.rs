@@ -138,6 +138,7 @@ fn a_slow_home_takes_no_task_that_a_host_finishes_sooner_behind_its_queue() {
     let mut job = beside_host_of(4.0, 1.0);
     assert_eq!(job.steps(), [Done::Start(20, Start::Slot(HOST))]);
     assert_eq!(job.spawn(21..23, "cc").steps(), []);
+    assert_eq!(job.0.occupancy().wasted, Some((Why::NoGain, vec![HOME])));
     assert_eq!(
         job.spawn([23], "cc").steps(),
         [Done::Start(23, Start::Slot(HOME))]
@@ -179,15 +180,33 @@ fn a_build_starts_one_host_before_its_first_task() {
     assert_eq!(job.steps_at(NOW * 9), []);
 }
 
-#[test]
-fn the_next_job_knows_how_much_code_the_children_of_a_program_have() {
-    let mut first = job(2);
-    run_tool(&mut first, 10, (0.05, 200 << 20), true);
+/// Returns how a short tool starts in a job whose host has its executable. In the last job it has mapped much code,
+/// itself or in a child if it `is_wrapped`.
+fn start_in_next_job(is_wrapped: bool) -> Vec<Done> {
+    let (mut first, much) = (job(2), 200 << 20);
+    run_tool(&mut first, 10, (0.05, much), is_wrapped);
     let mut next = beside_host_of(1.0, 5.0);
     next.steps();
     next.0.remember(&first.0.take_lessons());
+    next.0.prepared(HOST, program("tool").executable());
+    next.0.forked(29, DRIVER);
+    let version = Program::new(b"tool", &["--version"]);
+    next.0.executed(29, version, &Birth::default(), NOW);
+    next.steps();
+    let own = if is_wrapped { 1 << 20 } else { much };
+    next.0.ends(29, Usage::default(), own, NOW);
+    next.0.ended(29);
     execute(&mut next, (30, DRIVER), "tool");
-    assert_eq!(next.steps(), [Done::Start(30, Start::Helper)]);
+    next.steps()
+}
+
+#[test]
+fn the_next_job_counts_the_code_that_the_host_lacks() {
+    assert_eq!(start_in_next_job(true), [Done::Start(30, Start::Helper)]);
+    assert_eq!(
+        start_in_next_job(false),
+        [Done::Start(30, Start::Slot(HOST))]
+    );
 }
 
 #[test]
@@ -274,6 +293,7 @@ fn a_task_waits_for_a_host_while_home_needs_its_core_for_serving() {
     let (mut job, later) = (with_full_hosts(1.0), NOW + LONG_TASK);
     assert_eq!(job.0.steps(|_| true, later), []);
     assert!(job.0.is_waiting(24));
+    assert_eq!(job.0.occupancy().wasted.map(|(_, idle)| idle), Some(vec![]));
     job.0.nodes.helped = 0.0;
     let steps = job.0.steps(|_| true, later).into_iter().map(Done::from);
     assert_eq!(Vec::from_iter(steps), [Done::Start(24, Start::Slot(HOME))]);
