@@ -90,8 +90,7 @@ impl Slots {
     ) -> Option<Decision> {
         let prescribed = choice::prescribe(birth, &self.nodes);
         let node = prescribed.map_or(self.nodes.home, |(node, _)| node);
-        let mut process = Process::executing(program, node, self.remove(pid, false));
-        process.task.executed = now;
+        let process = Process::executing(program, node, self.remove(pid, false));
         self.processes.insert(pid, process);
         if birth.drives {
             self.keep_at_home(pid);
@@ -309,7 +308,8 @@ impl Slots {
         {
             (decision.node, decision.why) = (self.nodes.home, Why::HomeIdle);
         }
-        let (node, is_patient) = (decision.node, self.is_patient(pid, &usage, now));
+        let node = decision.node;
+        let is_patient = self.queue(pid, node, &usage, now);
         let may_wait = || is_patient || may_wait();
         if node == self.nodes.home {
             if pass.held.on(node) >= self.nodes.cores(node) {

@@ -26,8 +26,8 @@ pub(super) struct Task {
     pub(super) inputs: Option<NodeId>,
     /// Whether it has started at home as a short program, and may yet turn out to be a long one.
     pub(super) is_doubted: bool,
-    /// When it has executed its program.
-    pub(super) executed: Duration,
+    /// Since when it has lacked nothing but a core.
+    queued: Option<Duration>,
     /// What its descendants have used that have ended.
     below: Usage,
     /// The most bytes of files that one of them has mapped.
@@ -114,14 +114,19 @@ impl Slots {
         waited.is_some_and(|it| it < WARM_WITHIN && it.as_secs_f64() < decision.figures.saved)
     }
 
-    /// Whether process `pid`, which will have this `usage`, has waited for a core for less time than sharing one would
-    /// cost it. A task never moves, so the first core that is free is a better place than any that is chosen now.
-    pub(super) fn is_patient(&self, pid: Pid, usage: &Usage, now: Duration) -> bool {
-        let waited = now.saturating_sub(self.processes[&pid].task.executed);
-        self.nodes.options.has_tasks
-            && self.nodes.has_hosts()
-            && waited < QUEUED_MAX
-            && waited.as_secs_f64() < usage.cpu
+    /// Records whether process `pid` lacks nothing but a core of `node`. Returns whether it has waited for a core for less
+    /// time than sharing one would cost it, by its `usage`. A task never moves, so the first core that is free is a
+    /// better place than any that is chosen now.
+    pub(super) fn queue(&mut self, pid: Pid, node: NodeId, usage: &Usage, now: Duration) -> bool {
+        let (nodes, Some(process)) = (&self.nodes, self.processes.get_mut(&pid)) else {
+            return false;
+        };
+        let is_ready = nodes.options.has_tasks
+            && nodes.has_hosts()
+            && nodes.has_files(node, process.program.executable());
+        process.task.queued = is_ready.then(|| process.task.queued.unwrap_or(now));
+        let waited = process.task.queued.map(|since| now.saturating_sub(since));
+        waited.is_some_and(|it| it < QUEUED_MAX && it.as_secs_f64() < usage.cpu)
     }
 
     /// Whether the tasks that keep so many cores `busy` leave `host` no time for a further one.

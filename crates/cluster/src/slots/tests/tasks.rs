@@ -137,10 +137,10 @@ fn also_a_short_task_leaves_an_idle_home_for_a_faster_core() {
 fn a_slow_home_takes_no_task_that_a_host_finishes_sooner_behind_its_queue() {
     let mut job = beside_host_of(4.0, 1.0);
     assert_eq!(job.steps(), [Done::Start(20, Start::Slot(HOST))]);
-    assert_eq!(job.spawn(21..23, "cc").steps(), []);
+    assert_eq!(starts(job.spawn(21..23, "cc"), NOW), []);
     assert_eq!(job.0.occupancy().wasted, Some((Why::NoGain, vec![HOME])));
     assert_eq!(
-        job.spawn([23], "cc").steps(),
+        starts(job.spawn([23], "cc"), NOW),
         [Done::Start(23, Start::Slot(HOME))]
     );
 }
@@ -149,7 +149,8 @@ fn a_slow_home_takes_no_task_that_a_host_finishes_sooner_behind_its_queue() {
 fn with_one_waiting(cpu: f64) -> Job {
     let mut job = beside_host_of(1.0, cpu);
     let both = [(20, HOME), (21, HOST)].map(|(pid, node)| Done::Start(pid, Start::Slot(node)));
-    assert_eq!(job.spawn(21..23, "cc").steps(), both);
+    job.0.prepared(HOST, program("cc").executable());
+    assert_eq!(starts(job.spawn(21..23, "cc"), NOW), both);
     job
 }
 
@@ -169,6 +170,18 @@ fn a_program_that_would_run_natively_waits_for_no_longer_than_it_computes_or_the
         assert_eq!(starts(&mut job, NOW + longest / 2), []);
         assert_eq!(starts(&mut job, NOW + longest).len(), 1);
     }
+}
+
+#[test]
+fn the_wait_for_a_cold_host_is_no_wait_for_a_core() {
+    let (mut job, later) = (beside_host_of(1.0, 1.0), NOW + QUEUED_MAX);
+    job.0.nodes.options.spares_home = true;
+    assert_eq!(starts(job.spawn([21], "cc"), NOW), []);
+    job.0.prepared(HOST, program("cc").executable());
+    assert_eq!(
+        starts(&mut job, later),
+        [Done::Start(20, Start::Slot(HOST))]
+    );
 }
 
 #[test]
