@@ -17,8 +17,9 @@ use crate::nodes::Counts;
 use crate::program::{Executable, Program};
 use crate::tuning::{GAP, LONG_SECONDS, PATIENCE, PLACING_FOR, SPARE_WORK};
 
-/// Most waiting processes for which hosts are prepared at once. Each is compared with all nodes at each event.
-const EXAMINED_MAX: usize = 32;
+/// Most processes that wait for hosts to be prepared, and most that wait for a core by choice. Each is compared with
+/// all nodes at each event.
+pub(super) const EXAMINED_MAX: usize = 32;
 
 /// What one pass over the queue has counted.
 struct Pass {
@@ -309,7 +310,8 @@ impl Slots {
             (decision.node, decision.why) = (self.nodes.home, Why::HomeIdle);
         }
         let node = decision.node;
-        let is_patient = self.queue(pid, node, &usage, now);
+        // Those ahead of it are back in the queue. A long queue evens the nodes out by itself.
+        let is_patient = self.queue(pid, node, &usage, now) && self.waiting.len() < EXAMINED_MAX;
         let may_wait = || is_patient || may_wait();
         if node == self.nodes.home {
             if pass.held.on(node) >= self.nodes.cores(node) {

@@ -101,8 +101,8 @@ impl Slots {
         options.has_tasks && !options.spares_home && held.on(home) < self.nodes.cores(home)
     }
 
-    /// Whether the host of a `decision` may have `executable` in its cache, and is so much faster than an idle home that
-    /// the wait for it has not used up the gain.
+    /// Whether the host of a `decision` may have `executable` in its cache, and is so much faster than an idle home
+    /// that the wait for it has not used up the gain.
     pub(super) fn is_worth_awaiting(
         &self,
         decision: &Decision,
@@ -114,9 +114,9 @@ impl Slots {
         waited.is_some_and(|it| it < WARM_WITHIN && it.as_secs_f64() < decision.figures.saved)
     }
 
-    /// Records whether process `pid` lacks nothing but a core of `node`. Returns whether it has waited for a core for less
-    /// time than sharing one would cost it, by its `usage`. A task never moves, so the first core that is free is a
-    /// better place than any that is chosen now.
+    /// Records whether process `pid` lacks nothing but a core of `node`. Returns whether it has waited for a core for
+    /// less time than sharing one would cost it, by its `usage`. A task never moves, so the first core that is free is
+    /// a better place than any that is chosen now.
     pub(super) fn queue(&mut self, pid: Pid, node: NodeId, usage: &Usage, now: Duration) -> bool {
         let (nodes, Some(process)) = (&self.nodes, self.processes.get_mut(&pid)) else {
             return false;

@@ -173,6 +173,13 @@ fn a_program_that_would_run_natively_waits_for_no_longer_than_it_computes_or_the
 }
 
 #[test]
+fn the_queue_of_programs_that_would_run_natively_is_bounded() {
+    let mut job = with_one_waiting(1.0);
+    starts(job.spawn(100..400, "cc"), NOW);
+    assert_eq!(job.0.waiting.len(), crate::slots::starts::EXAMINED_MAX);
+}
+
+#[test]
 fn the_wait_for_a_cold_host_is_no_wait_for_a_core() {
     let (mut job, later) = (beside_host_of(1.0, 1.0), NOW + QUEUED_MAX);
     job.0.nodes.options.spares_home = true;
