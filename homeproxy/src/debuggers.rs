@@ -8,6 +8,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Mutex;
 
+use image::capture::maps;
 use memchr::memmem;
 use object::read::elf::{ElfFile64, ElfSymbol64};
 use object::{Endianness, Object, ObjectSection, ObjectSymbol, ReadCache};
@@ -19,8 +20,8 @@ use crate::process::new_program;
 const EXECUTABLE_BYTES_MAX: u64 = 256 << 20;
 /// Most executables that are remembered; beyond that all are forgotten.
 const KNOWN_MAX: usize = 256;
-/// The functions that return what children have used.
-const USAGE_FUNCTIONS: [&str; 4] = ["getrusage", "times", "wait3", "wait4"];
+/// The functions that can return what children have used.
+const USAGE_FUNCTIONS: [&str; 5] = ["getrusage", "syscall", "times", "wait3", "wait4"];
 /// The runtime libraries of C and C++, which call none of those unasked.
 const RUNTIME_LIBRARIES: [&str; 8] = [
     "ld-linux-x86-64",
@@ -45,7 +46,7 @@ pub(crate) struct Imports {
     pub(crate) leak_check: bool,
     /// getrusage(2) or times(2).
     usage: bool,
-    /// It reaps by waitpid(3), and has neither a function nor a library by which it could ask for a child's usage.
+    /// It reaps by waitpid(3), and has no function by which it could ask for a child's usage.
     only_reaps: bool,
     /// The event loop of libuv, directly or by Node's library. A static Node shows that only by its name.
     pub(crate) libuv: bool,
@@ -84,10 +85,27 @@ impl Known {
         known.is_none_or(|imports| imports.usage)
     }
 
-    /// Returns whether that program is known to have no way of asking, as make and ninja have none.
+    /// Returns whether that program is known to have no function for asking, and no library or plugin that could, as
+    /// make and ninja have none.
     pub(crate) fn only_reaps(&self, pid: i32) -> bool {
-        let known = self.remembered(new_program::executable(pid).as_ref());
-        known.is_some_and(|imports| imports.only_reaps)
+        let Some(file) = new_program::executable(pid) else {
+            return false;
+        };
+        let is_runtime = |line: &maps::Line| {
+            let name = line
+                .name
+                .rsplit('/')
+                .next()
+                .and_then(|it| it.split_once(".so"));
+            name.is_some_and(|(stem, _)| RUNTIME_LIBRARIES.contains(&stem))
+        };
+        let is_other_code = |line: &maps::Line| {
+            line.prot & libc::PROT_EXEC != 0
+                && ![0, file.ino()].contains(&line.inode)
+                && !is_runtime(line)
+        };
+        self.remembered(Some(&file)).is_some_and(|it| it.only_reaps)
+            && maps::read(pid).is_ok_and(|all| !all.iter().any(is_other_code))
     }
 
     /// Returns whether that program has libuv.
@@ -150,13 +168,9 @@ fn imports_of(file: File) -> Imports {
             |symbol: ElfSymbol64<_, _>| symbol.is_undefined() && symbol.name() == Ok(function);
         has(format!("{function}\0").as_bytes()) && elf.dynamic_symbols().any(is_it)
     };
-    let mut libraries = (names.split(|byte| *byte == 0))
-        .filter_map(|name| Some(str::from_utf8(name).ok()?.split_once(".so")?.0));
     Imports {
         ptrace: imports("ptrace"),
-        only_reaps: imports("waitpid")
-            && !USAGE_FUNCTIONS.into_iter().any(imports)
-            && libraries.all(|name| RUNTIME_LIBRARIES.contains(&name)),
+        only_reaps: imports("waitpid") && !USAGE_FUNCTIONS.into_iter().any(imports),
         // Libraries of gcc, and a function that clang puts into the program.
         leak_check: [&b"libasan.so"[..], b"liblsan.so", b"__lsan_do_leak_check\0"]
             .into_iter()
@@ -170,7 +184,8 @@ fn imports_of(file: File) -> Imports {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{Seek, Write};
+    use std::io::{Read, Seek, Write};
+    use std::process::{Command, Stdio};
 
     use super::*;
 
@@ -193,13 +208,32 @@ mod tests {
         Ok(())
     }
 
+    /// Runs `cat` below a `parent` with this library `preloaded`, and returns whether that parent only reaps.
+    fn only_reaps(parent: &[&str], preloaded: &str) -> std::io::Result<bool> {
+        let mut child = Command::new(parent[0])
+            .args(&parent[1..])
+            .env("LD_PRELOAD", preloaded)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()?;
+        let (known, pid) = (Known::default(), child.id().cast_signed());
+        // The echo shows that the loader is done.
+        child.stdin.as_mut().unwrap().write_all(b"x")?;
+        child.stdout.as_mut().unwrap().read_exact(&mut [0])?;
+        known.imports(pid);
+        let only_reaps = known.only_reaps(pid);
+        child.wait().map(|_| only_reaps)
+    }
+
     #[test]
     fn a_program_only_reaps_if_it_has_no_way_to_ask_for_usage() -> std::io::Result<()> {
-        let only_reaps = |path| File::open(path).map(|file| imports_of(file).only_reaps);
-        assert!(only_reaps("/usr/bin/xargs")?);
+        let xargs = ["xargs", "-a", "/dev/null", "cat"];
+        assert!(only_reaps(&xargs, "")?);
+        assert!(!only_reaps(&xargs, "libresolv.so.2")?);
         // These import times(3); have another library; and do not reap by the C library.
-        for other in ["/usr/bin/perl", "/usr/bin/find", "/usr/bin/true"] {
-            assert!(!only_reaps(other)?, "{other}");
+        let find = ["find", "/dev/null", "-exec", "cat", ";"];
+        for other in [&["perl", "-e", "system 'cat'"][..], &find, &["cat"]] {
+            assert!(!only_reaps(other, "")?, "{other:?}");
         }
         Ok(())
     }

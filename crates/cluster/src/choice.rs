@@ -11,7 +11,7 @@ use crate::learned::Usage;
 use crate::load::NodeId;
 use crate::nodes::{Counts, Nodes};
 use crate::program::Executable;
-use crate::tuning::{LIFETIME, RISK};
+use crate::tuning::{LEAVE_ABOVE, LIFETIME, RISK};
 
 /// What the user's options say about the processes of a job.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -181,8 +181,8 @@ pub(crate) fn by_rule(request: &Request<'_>, nodes: &Nodes) -> Option<(NodeId, W
         _ if applies(|it| it.has_just_come) => Why::JustCame,
         _ if applies(|it| it.backs_off) && !mostly_waits => Why::BacksOff,
         _ if applies(|it| it.has_slot && it.is_job_placing) && !mostly_waits => Why::HasSlot,
-        // A task cannot move to a faster core later.
-        _ if options.has_tasks => return None,
+        // A task cannot move to a faster core later. So only a limit of the user's own keeps it at an idle home.
+        _ if options.has_tasks && nodes.terms.leave_above <= LEAVE_ABOVE => return None,
         _ if is_home && cost::is_home_idle(request, nodes) => Why::HomeIdle,
         _ => return None,
     };

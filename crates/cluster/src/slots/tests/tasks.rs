@@ -134,6 +134,13 @@ fn also_a_short_task_leaves_an_idle_home_for_a_faster_core() {
 }
 
 #[test]
+fn no_task_leaves_below_the_load_that_the_user_has_set() {
+    let mut job = beside_host_of(4.0, 5.0);
+    job.0.nodes.terms.leave_above = 2.0;
+    assert_eq!(job.steps(), [Done::Start(20, Start::Slot(HOME))]);
+}
+
+#[test]
 fn a_slow_home_takes_no_task_that_a_host_finishes_sooner_behind_its_queue() {
     let mut job = beside_host_of(4.0, 1.0);
     assert_eq!(job.steps(), [Done::Start(20, Start::Slot(HOST))]);
