@@ -22,7 +22,7 @@ pub fn to_host(mut bytes: &[u8]) {
     let Ok(welcome) = decode::<Welcome>(&mut bytes) else {
         return;
     };
-    let mut replica = Replica::new(welcome.root, welcome.device);
+    let mut replica = Replica::new(welcome.root);
     while let Ok(update) = decode(&mut bytes) {
         replica.update(update);
     }

@@ -17,8 +17,8 @@ pub struct NodeId(pub u64);
 impl NodeId {
     /// Home's root directory. Home numbers its other files upwards from here.
     pub const ROOT: NodeId = NodeId(1);
-    /// The first id of the files that jobs create. It is their inode number, too, which JavaScript compares as a double.
-    pub const FIRST_OF_HOST: NodeId = NodeId(1 << 52 | 1);
+    /// The first id of the files that jobs create. It is their inode number, too, which old programs keep in 32 bits.
+    pub const FIRST_OF_HOST: NodeId = NodeId(0xff00_0001);
 }
 
 /// One component of a path: never empty, `.` or `..`, and without a slash or NUL.

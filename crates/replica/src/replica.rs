@@ -4,6 +4,7 @@ mod absence;
 mod attempts;
 mod attributes;
 mod checks;
+mod inode_numbers;
 mod lock_names;
 mod locks;
 mod losses;
@@ -74,7 +75,7 @@ pub enum Effect {
 #[expect(missing_docs, reason = "the fields of stat(2)")]
 pub struct Stat {
     pub node: NodeId,
-    /// Unique in the container. Its lower half is home's, which git records.
+    /// Unique in its file system. Its lower half is home's, which git records.
     pub ino: u64,
     pub kind: Kind,
     pub mode: u16,
@@ -96,7 +97,7 @@ pub struct Stat {
 pub struct Replica {
     nodes: HashMap<NodeId, Node>,
     volumes: HashMap<u64, room::Ledger>,
-    /// Home's devices. The index of a file's device is mixed into its inode number.
+    /// Home's devices, whose indices tell equal [inode numbers](inode_numbers) apart.
     devices: Vec<u64>,
     log: Log,
     attempts: attempts::Attempts,
@@ -132,12 +133,12 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Makes a replica of nothing but home's `root`. Files on `device` keep their inode numbers exactly.
-    pub fn new(root: Found, device: u64) -> Replica {
+    /// Makes a replica of nothing but home's `root`.
+    pub fn new(root: Found) -> Replica {
         let mut replica = Replica {
             nodes: HashMap::default(),
             volumes: HashMap::default(),
-            devices: vec![device],
+            devices: vec![root.attr.device],
             log: Log::default(),
             attempts: attempts::Attempts::default(),
             opens: opens::Opens::default(),
@@ -160,10 +161,10 @@ impl Replica {
             next_node: NodeId::FIRST_OF_HOST.0,
             next_spool: 0,
         };
-        replica.note_device(root.attr.device);
         let mut node = Node::new(root.attr, root.epoch);
         (node.names, node.lookups) = (1, 1);
         replica.nodes.insert(NodeId::ROOT, node);
+        replica.note_mount(NodeId::ROOT);
         replica
     }
 
@@ -198,26 +199,15 @@ impl Replica {
 
     /// Returns the attributes that the job sees.
     pub fn stat(&self, id: NodeId) -> Answer<Stat> {
-        let Node {
-            attr, has_own_ino, ..
-        } = self.node(id)?;
-        let device = self
-            .devices
-            .iter()
-            .position(|device| *device == attr.device && !has_own_ino);
+        let node = self.node(id)?;
+        let attr = &node.attr;
         let (has_own_user, has_own_group) = match attr.ownership {
             Ownership::Own | Ownership::Lent { .. } => (true, true),
             Ownership::Foreign { is_in_group, .. } => (false, is_in_group),
         };
-        // The kernel finds a listener by the number that its file had when it was bound.
-        let may_be_bound = attr.kind == crate::attr::Kind::Socket && id >= NodeId::FIRST_OF_HOST;
         Ok(Stat {
             node: id,
-            ino: if may_be_bound {
-                id.0
-            } else {
-                attr.ino ^ (device.unwrap_or(0) as u64) << 44
-            },
+            ino: self.inode_number(id, node),
             kind: attr.kind,
             mode: attr.shown_mode(),
             has_own_user,

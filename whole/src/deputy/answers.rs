@@ -1,7 +1,6 @@
 //! Answers the host's requests for listings and content, from the [mirror](crate::deputy::mirror).
 
 use std::os::unix::ffi::OsStringExt;
-use std::os::unix::fs::MetadataExt;
 
 use anyhow::Context;
 use replica::{Found, NodeId, Request, Update};
@@ -21,12 +20,9 @@ const PIDS_MAX: usize = 64 << 10;
 
 /// Returns the first message for a host, which describes this machine and its `root`.
 pub(super) fn welcome(root: Found) -> anyhow::Result<Welcome> {
-    // Repositories are mostly there, and git compares inode numbers.
-    let of_user = std::env::var_os("HOME").and_then(|home| std::fs::metadata(home).ok());
     let mut pids = Vec::from_iter(sys::proc_text::processes().take(PIDS_MAX));
     pids.sort_unstable();
     Ok(Welcome {
-        device: of_user.map_or(root.attr.device, |home| home.dev()),
         root,
         hostname: nix::unistd::gethostname()
             .context("read the host name")?

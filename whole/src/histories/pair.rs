@@ -49,7 +49,7 @@ impl Pair {
         let journal = Journal::new().unwrap();
         let shared = journal.file.try_clone().unwrap();
         let (mirror, root) = Mirror::new(home, "host", journal, None).unwrap();
-        let replica = Replica::new(root.clone(), root.attr.device);
+        let replica = Replica::new(root.clone());
         Pair {
             home: home.to_owned(),
             journal: shared,

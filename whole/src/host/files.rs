@@ -136,7 +136,7 @@ impl Files {
     ) -> anyhow::Result<Files> {
         let chunks = Chunks::new(storage, welcome.identity, home);
         let state = State {
-            replica: Replica::new(welcome.root.clone(), welcome.device),
+            replica: Replica::new(welcome.root.clone()),
             spools: HashMap::default(),
             parked: HashMap::default(),
             syncs: Vec::new(),

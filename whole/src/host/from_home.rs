@@ -29,7 +29,10 @@ pub(super) fn listen(
                     order(Order::Save);
                     files.update(Update::Withdrawn);
                 }
-                ToHost::Update(Update::Mounts(mounts)) => order(Order::Mount(mounts)),
+                ToHost::Update(Update::Mounts(mounts)) => {
+                    files.update(Update::Mounts(mounts.clone()));
+                    order(Order::Mount(mounts))
+                }
                 ToHost::Update(Update::Events(mut events)) => {
                     files.watchers.select(&mut events);
                     if !events.is_empty() {

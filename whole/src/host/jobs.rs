@@ -284,6 +284,7 @@ impl Jobs {
         let connections = self.services.network.connections.all();
         connections.iter().for_each(|stream| stream.hang_up());
         let (jobs, after) = (self.received, self.services.conclude());
+        self.files.with(|state| state.replica.note_idle());
         if lock(&self.files.shared_memory)
             .as_mut()
             .is_some_and(Layers::clear)

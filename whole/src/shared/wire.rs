@@ -111,8 +111,6 @@ pub struct Chunk {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Welcome {
     pub root: Found,
-    /// Files on this device keep their inode numbers.
-    pub device: u64,
     pub hostname: ByteBuf,
     /// Tells this home's files from those of others in the host's cache.
     pub identity: [u8; 32],

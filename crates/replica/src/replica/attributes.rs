@@ -31,7 +31,13 @@ impl Replica {
         let has_asked = self.has_asked(|| Caller::File(id))?;
         self.check_unsealed(id)?;
         let attr = self.attr(id)?;
-        let (is_own, is_linked) = (attr.ownership == Ownership::Own, attr.nlink > 0);
+        let is_own = match attr.ownership {
+            Ownership::Own => true,
+            // The server of a share may know the user by the id that the file has.
+            Ownership::Lent { .. } => self.volume(id)?.rules == Rules::Unknown,
+            Ownership::Foreign { .. } => false,
+        };
+        let is_linked = attr.nlink > 0;
         check(
             is_own || !set.needs_owner && set.mode.is_none(),
             libc::EPERM,

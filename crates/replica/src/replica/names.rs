@@ -341,7 +341,7 @@ impl Replica {
             creation: Creation::Unlogged,
             ..Edits::default()
         }));
-        self.next_node += 1;
+        self.next_node = super::inode_numbers::after(id.0);
         self.nodes.insert(id, node);
         Ok(id)
     }

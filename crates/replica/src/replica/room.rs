@@ -2,6 +2,7 @@
 //! home again, and refuses only a write that does not fit then.
 
 use super::{Answer, Replica};
+use crate::attr::Attr;
 use crate::name::NodeId;
 use crate::volume::{Space, Volume};
 
@@ -10,6 +11,8 @@ use crate::volume::{Space, Volume};
 pub(super) struct Ledger {
     volume: Volume,
     charged: u64,
+    /// Its root, if the container has it as a mount, too.
+    root: Option<NodeId>,
 }
 
 impl Replica {
@@ -31,6 +34,17 @@ impl Replica {
         space.blocks_available = space.blocks_available.saturating_sub(blocks);
         space.room = space.room.map(|room| room.saturating_sub(charged));
         Ok(space)
+    }
+
+    /// Records that the container has a mount with this `root`.
+    pub(super) fn note_mount(&mut self, root: NodeId) {
+        if let Ok(mount) = self.attr(root).map(|attr| attr.mount) {
+            self.volumes.entry(mount).or_default().root = Some(root);
+        }
+    }
+
+    pub(super) fn mount_root(&self, mount: u64) -> Option<&Attr> {
+        self.attr(self.volumes.get(&mount)?.root?).ok()
     }
 
     /// Takes in the state of a `mount`. What home has taken since the last time is no longer charged.

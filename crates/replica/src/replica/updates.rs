@@ -72,7 +72,8 @@ impl Replica {
             Update::Volume(mount, volume) => self.update_volume(mount, volume),
             Update::Attempted(seq, verdict) => self.conclude_attempt(seq, verdict),
             Update::Unchecked(round, tops) => self.begin_checks(round, tops),
-            Update::Unlisted(..) | Update::Mounts(_) | Update::Events(_) => {}
+            Update::Mounts(mounts) => mounts.iter().for_each(|mount| self.note_mount(mount.node)),
+            Update::Unlisted(..) | Update::Events(_) => {}
         }
     }
 

@@ -1,5 +1,5 @@
-//! The files that jobs have used. A directory's watch misses writes through mappings and by names elsewhere, so each
-//! job has to see a fresh stat of each such file.
+//! The files that jobs have used, and those that the replica knows and the user may write. A directory's watch misses
+//! writes through mappings and by names elsewhere, so each job has to see a fresh stat of each such file.
 //!
 //! Its start must not wait for those that it does not use. So the files are divided into *regions*, which are trees of
 //! some hundred. Home checks them while the job runs, and first those that a call waits for.

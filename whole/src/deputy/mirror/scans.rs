@@ -21,6 +21,7 @@ struct Scan {
     dir: NodeId,
     fd: OwnedFd,
     revision: u32,
+    is_local: bool,
     /// The flags for a stat of its entries. `None`: only its names are wanted.
     flags: Option<AtFlags>,
 }
@@ -68,7 +69,7 @@ impl Scan {
             let status = Status::at(self.fd.as_fd(), name, self.flags?).ok()?;
             // Another mount may have a silent server. A job may write the file by another name meanwhile.
             (status.identity.mount == mount && !status.has_aliases()).then_some(())?;
-            let details = Details::read(&self.fd, name.as_os_str(), status.identity.kind);
+            let details = Details::read(&self.fd, name.as_os_str(), &status, self.is_local);
             Some((status, details.ok()?))
         };
         let scanned = |name| {
@@ -103,7 +104,8 @@ impl Mirror {
     fn begin_scan(&mut self, dir: NodeId) -> Result<Scan> {
         // Before the names are read: otherwise a change in between would be missed.
         self.watch(dir)?;
-        let flags = match self.mount_of(dir)?.is_local {
+        let is_local = self.mount_of(dir)?.is_local;
+        let flags = match is_local {
             true => AtFlags::STATX_DONT_SYNC,
             false => AtFlags::empty(),
         };
@@ -112,6 +114,7 @@ impl Mirror {
             dir,
             fd,
             revision: listing.revision,
+            is_local,
             flags: (!listing.is_complete && self.devices != Some(dir)).then_some(flags),
         })
     }

@@ -178,13 +178,14 @@ fn granted(path: &Path) -> u8 {
 pub(super) struct Details {
     target: Vec<u8>,
     xattrs: Xattrs,
-    /// The user's access as the bits `rwx`, if the file has an access control list.
+    /// The user's access as the bits `rwx`, if the mode does not show that.
     granted: Option<u8>,
 }
 
 impl Details {
-    pub(super) fn read(dir: &OwnedFd, name: &OsStr, kind: Kind) -> Result<Details> {
-        if kind == Kind::Symlink {
+    /// `is_local`: the file system has no server. A server knows the user by another id, and decides on access itself.
+    pub(super) fn read(dir: &OwnedFd, name: &OsStr, status: &Status, is_local: bool) -> Result<Details> {
+        if status.identity.kind == Kind::Symlink {
             let target = rustix::fs::readlinkat(dir, name, Vec::new())?.into_bytes();
             return Ok(Details {
                 target,
@@ -193,11 +194,16 @@ impl Details {
         }
         let path = by_proc(dir).join(name);
         let xattrs = xattrs(&path);
+        let has_list = xattrs.contains_key(Bytes::new(acl::ACCESS));
+        let is_up_to_server = !is_local && status.uid != sys::process::ids().uid;
+        // sshfs grants all that it is asked about, and refuses later what no part of the mode allows.
+        let by_mode = (status.mode | status.mode >> 3 | status.mode >> 6) as u8;
         Ok(Details {
             target: Vec::new(),
-            granted: xattrs
-                .contains_key(Bytes::new(acl::ACCESS))
-                .then(|| granted(&path)),
+            granted: match has_list {
+                true => Some(granted(&path)),
+                false => is_up_to_server.then(|| granted(&path) & by_mode),
+            },
             xattrs,
         })
     }
@@ -211,9 +217,9 @@ impl Mirror {
         let name = place
             .as_ref()
             .map_or(".".as_ref(), |place| place.name.as_os_str());
-        let kind = status.identity.kind;
-        let details = match kind == Kind::Symlink || self.mount_of(id)?.is_touched {
-            true => Details::read(&dir, name, kind)?,
+        let mount = self.mount_of(id)?;
+        let details = match status.identity.kind == Kind::Symlink || mount.is_touched {
+            true => Details::read(&dir, name, status, mount.is_local)?,
             false => Details::default(),
         };
         self.describe_with(id, status, details)
@@ -253,6 +259,9 @@ impl Mirror {
                 is_in_group,
             },
         };
+        if kind == Kind::File && access & WRITE != 0 {
+            self.audits.add(id);
+        }
         let known = self.known_mut(id)?;
         let (epoch, token) = (known.epoch, token ^ known.token);
         known.is_writable = access & WRITE != 0;

@@ -48,7 +48,7 @@ impl Opens {
 
     /// Adds the files that processes have descriptors for.
     pub(crate) fn report_before_output(&self) {
-        let is_called_for = lock(&self.files.state).replica.has_newly_used();
+        let is_called_for = lock(&self.files.state).replica.note_output();
         self.search(&self.next_quick, is_called_for, || {
             self.processes.descriptors(None)
         });
@@ -68,16 +68,16 @@ impl Opens {
         let used = state.replica.take_used();
         used.chunks(IDS_MAX)
             .for_each(|used| self.files.home.send(&ToHome::Used(used.to_vec())));
-        if let Some(mut open) =
-            open.and_then(|open| state.replica.note_open(&open.all, open.is_complete))
+        if let Some(open) = open
+            && let Some(mut held) = state.replica.note_open(&open.all, open.is_complete)
         {
-            open.truncate(IDS_MAX);
-            let hinted = if self.is_detached {
-                open.clone()
-            } else {
-                Vec::new()
-            };
-            self.files.home.send(&ToHome::Open(open));
+            held.truncate(IDS_MAX);
+            let mut hinted = Vec::new();
+            if self.is_detached {
+                let held = foldhash::HashSet::from_iter(&held);
+                hinted.extend(state.replica.shown_as(&open.all).filter(|id| held.contains(id)));
+            }
+            self.files.home.send(&ToHome::Open(held));
             drop(state);
             hinted
                 .into_iter()

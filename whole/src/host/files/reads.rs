@@ -17,11 +17,12 @@ impl Files {
         id: NodeId,
         range: Range<u64>,
     ) -> Result<Result<Vec<u8>, Missing>, i32> {
-        let state = lock(&self.state);
+        let mut state = lock(&self.state);
         // The cache may have it from a job that was not confined.
         if state.replica.attr(id).is_ok_and(|attr| attr.denied.reading) {
             return Err(libc::EACCES);
         }
+        state.replica.note_read(id);
         let extents = state.replica.read(id, range).or(Err(libc::ESTALE))?;
         let spool = extents.iter().find_map(|extent| {
             if let Extent::Spool(spool, _) = extent {
