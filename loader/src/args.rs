@@ -57,7 +57,8 @@ const NOT_FOR_DETACHED: [&str; 7] = [
     "confine", "or_home", "fetch", "discard", "linger", "report", "stats",
 ];
 /// What has been settled at its start.
-const OF_START: [&str; 7] = [
+const OF_START: [&str; 8] = [
+    "bring",
     "command",
     "detach",
     "jobs",
@@ -112,6 +113,10 @@ pub(crate) struct Args {
     #[arg(long, value_name = "PATH[=HOST_PATH]", requires = "whole", conflicts_with_all = ["fetch", "discard"])]
     #[arg(value_hint = clap::ValueHint::DirPath, help_heading = WHERE, hide_short_help = true)]
     pub(crate) there: Vec<String>,
+    /// With --whole: at the job's end, copy these files of such a directory to this machine
+    #[arg(long, value_name = "PATTERN", requires = "whole", conflicts_with_all = ["fetch", "discard"])]
+    #[arg(value_hint = clap::ValueHint::AnyPath, help_heading = WHERE, hide_short_help = true)]
+    pub(crate) bring: Vec<String>,
     /// With --whole: give the job the host's GPUs
     #[arg(long, requires = "whole", help_heading = WHERE, hide_short_help = true)]
     pub(crate) gpu: bool,

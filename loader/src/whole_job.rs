@@ -1,10 +1,10 @@
 //! `--whole`: this process stays what it is, and stands for the command.
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use node::api::job_setup::Right;
 use node::api::task::{self, Role};
 use node::project::{self, Project};
-use node::there;
+use node::{bring, there};
 use whole::{Borrowed, Ran, Wanted, Work};
 
 use crate::args::Args;
@@ -26,7 +26,20 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Ran> {
         _ => Project::default(),
     };
     let directories = there::arrange([there::parse(&args.there)?, project.there].concat())?;
+    let typed = args.bring.iter().map(|text| {
+        let wanted = bring::Wanted::parse(text, &std::env::current_dir()?, true);
+        wanted.with_context(|| format!("--bring {text}"))
+    });
+    let bring = (typed.chain(project.bring.into_iter().map(Ok)))
+        .map(|wanted| wanted?.resolve(&directories))
+        .collect::<anyhow::Result<Vec<_>>>()?;
+    ensure!(
+        bring.len() <= bring::PATTERNS_MAX,
+        "--bring takes at most {} patterns: name a directory, or quote the wildcards",
+        bring::PATTERNS_MAX
+    );
     let options = whole::Options {
+        bring,
         detached: None,
         via: args.via.clone(),
         borrowed: Borrowed {

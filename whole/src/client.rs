@@ -50,6 +50,8 @@ pub struct Options {
     pub detached: Option<DetachedJob>,
     /// What the job has of its host.
     pub borrowed: Borrowed,
+    /// The files in those directories that are to come home.
+    pub bring: Vec<node::bring::Wanted>,
     /// Whether it runs at home if no host takes it.
     pub or_home: bool,
     /// The directory of Homenode's programs.
@@ -85,6 +87,7 @@ impl Options {
             via: None,
             detached: None,
             borrowed: Default::default(),
+            bring: Vec::new(),
             or_home: false,
             programs: PathBuf::new(),
             linger: Duration::ZERO,
@@ -166,8 +169,10 @@ pub fn run(options: &Options) -> anyhow::Result<Ran> {
         lost => job.die(lost),
     };
     inheritance.take_offsets(&outcome.exit.offsets);
+    untold::say(&outcome.exit.problems);
     untold::say(&outcome.problems);
     if !options.is_quiet {
+        untold::say(&outcome.exit.remarks);
         untold::say(&outcome.remarks);
     }
     report::end(

@@ -32,6 +32,7 @@
 
 pub mod api;
 pub mod at_once;
+pub mod bring;
 pub mod cache;
 pub mod compilers;
 pub mod config_file;

@@ -8,6 +8,7 @@ use anyhow::{Context, ensure};
 use protocol::messages::supervisor_setup::There;
 use serde::Deserialize;
 
+use crate::bring::Wanted;
 use crate::{config_file, there};
 
 /// Its name.
@@ -21,6 +22,8 @@ pub struct Project {
     pub or_home: bool,
     /// Its lasting directories.
     pub there: Vec<There>,
+    /// As `--bring`.
+    pub bring: Vec<Wanted>,
 }
 
 #[derive(Default, Deserialize)]
@@ -28,6 +31,7 @@ pub struct Project {
 struct Keys {
     or_home: bool,
     there: Vec<String>,
+    bring: Vec<String>,
 }
 
 /// Reads the nearest file of this user in a `directory` or above it.
@@ -50,15 +54,25 @@ pub fn read(directory: &Path) -> anyhow::Result<Project> {
         file.display()
     );
     config_file::read(Some(&file), |text| {
-        let Keys { or_home, there } = toml::from_str(text)?;
+        let Keys { or_home, there, bring } = toml::from_str(text)?;
         let within = |path: &String| {
             lasting_within(top, path).with_context(|| format!("there = [{path:?}]"))
         };
+        let wanted = |text: &String| wanted_within(top, text).with_context(|| format!("bring = [{text:?}]"));
         Ok(Project {
             or_home,
+            bring: bring.iter().map(wanted).collect::<Result<_, _>>()?,
             there: there.iter().map(within).collect::<Result<_, _>>()?,
         })
     })
+}
+
+fn wanted_within(top: &Path, text: &str) -> anyhow::Result<Wanted> {
+    ensure!(
+        Path::new(text).is_relative() && !text.split('/').any(|part| part == ".."),
+        "a project names only files within itself: give the option --bring instead"
+    );
+    Wanted::parse(text, top, false)
 }
 
 fn lasting_within(top: &Path, text: &str) -> anyhow::Result<There> {
@@ -91,6 +105,9 @@ fn a_project_names_nothing_outside_of_itself() {
     );
     for value in ["/data", "a=/data", "../a", ".", "link/bin"] {
         assert_eq!(paths(&format!("there = ['{value}']")), None, "{value}");
+    }
+    for value in ["/data/*", "../a", "a/["] {
+        assert_eq!(paths(&format!("bring = ['{value}']")), None, "{value}");
     }
     assert_eq!(paths("ssh = ['box']"), None);
 }

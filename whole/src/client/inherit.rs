@@ -110,6 +110,7 @@ impl Inheritance {
             host: String::new(),
             is_confined: options.confined.is_some(),
             command: options.command.clone(),
+            bring: options.bring.clone(),
             file: None,
             executed: None,
             environment,

@@ -7,6 +7,7 @@ mod keeping;
 pub(super) mod leader;
 pub(super) mod mounts;
 pub(super) mod pty;
+mod results;
 pub(super) mod root;
 pub(super) mod terminals;
 

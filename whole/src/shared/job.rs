@@ -64,6 +64,8 @@ pub struct Spec {
     pub host: String,
     pub is_confined: bool,
     pub command: Vec<OsString>,
+    /// The patterns of `--bring`.
+    pub bring: Vec<node::bring::Wanted>,
     /// What a task executes. The first word of its command may be anything.
     pub file: Option<OsString>,
     /// The size and the mtime of that file when home has executed it, unless it is a script.
@@ -95,6 +97,7 @@ impl Spec {
             host: String::new(),
             is_confined: false,
             command: Vec::new(),
+            bring: Vec::new(),
             file: None,
             executed: None,
             environment: Vec::new(),
@@ -213,6 +216,9 @@ pub struct Exit {
     pub usage: [u64; 18],
     /// The offset of each file that is opened again by its path.
     pub offsets: Vec<Option<u64>>,
+    /// Lines about results that could not be brought home, and about others that stay on the host.
+    pub problems: Vec<String>,
+    pub remarks: Vec<String>,
 }
 
 impl Exit {

@@ -18,6 +18,7 @@ use sys::signal_sets::{self, Pending};
 
 use super::fetch::Saved;
 use super::pty::Pty;
+use super::results::Results;
 use super::{command, root};
 use crate::host::loan::Loan;
 use crate::shared::console::{Console, FOR_PARENT, FromLeader, ToLeader};
@@ -52,6 +53,7 @@ struct Leader {
     pty: Option<Pty>,
     /// The files that were opened by their paths.
     reopened: Vec<File>,
+    results: Results,
 }
 
 /// Reports that the job cannot start.
@@ -108,6 +110,7 @@ impl Leader {
         local::send(socket, &Report::Leads(setsid()?.as_raw()), &[])?;
         root::show(loan)?;
         loan.adapt(&mut spec.environment);
+        let results = Results::expect(&spec, loan);
         let is_task = spec.work == Work::Task;
         let pty = spec
             .terminal
@@ -174,6 +177,7 @@ impl Leader {
             is_abandoned: false,
             pty,
             reopened,
+            results,
         })
     }
 
@@ -225,11 +229,13 @@ impl Leader {
             .drain(..)
             .map(|mut file| file.stream_position().ok())
             .collect();
-        let exit = Exit {
+        let mut exit = Exit {
             status,
             usage: process::usage_of_children(),
             offsets,
+            ..Exit::default()
         };
+        self.results.bring(&mut exit);
         local::send(socket, &Report::Ended(Ok(exit)), &[])?;
         self.pty.into_iter().for_each(Pty::outlast_writers);
         Ok(())

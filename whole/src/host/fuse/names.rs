@@ -87,6 +87,11 @@ impl Server {
         points.find(&lock(&self.files.state).replica, self.node(dir), name)
     }
 
+    /// Returns home's name for a `name`, and the time for which its entry holds: nothing invalidates an alias.
+    fn without_alias<'a>(&self, name: &'a OsStr) -> (&'a OsStr, Duration) {
+        (self.files.points.behind(name)).map_or((name, FOREVER), |hidden| (hidden, Duration::ZERO))
+    }
+
     /// Returns the part of a name, if the request is an echo.
     fn echo(&self, request: &Request, dir: INodeNo, name: &OsStr) -> Option<Part> {
         self.part(dir, name).filter(|_| request.pid() == RUNTIME)
@@ -128,8 +133,9 @@ impl Server {
         } else if let Some(part) = self.echo(request, parent, name) {
             return self.answer_echo(reply, part.before, part.is_unlinked.into());
         }
+        let (name, lasts) = self.without_alias(name);
         // An echo must not find the present file in the kernel's cache.
-        let lasts = self.part(parent, name).map_or(FOREVER, |_| Duration::ZERO);
+        let lasts = self.part(parent, name).map_or(lasts, |_| Duration::ZERO);
         let shortcut = mounts::wanted_file(request.pid(), name);
         let (dir, name) = (self.node(parent), name.to_owned());
         let (number, entry) = (request.request_id().0, self.entry(reply));
@@ -205,6 +211,7 @@ impl Server {
         if let Some(part) = self.echo(request, parent, name) {
             return self.answer_echo(reply, part.made, 0);
         }
+        let (name, lasts) = self.without_alias(name);
         let (entry, files, thread) = (self.entry(reply), Arc::clone(&self.files), request.pid());
         let directory = || lock(&files.state).replica.path(self.node(parent));
         let temporary = files.actors.makes_temporary(thread, mode.mode, directory);
@@ -218,7 +225,7 @@ impl Server {
                 if let (Ok(stat), Some(session)) = (result, temporary) {
                     files.actors.add_temporary(stat.node, session);
                 }
-                entry.answer(result.map(Some), FOREVER)
+                entry.answer(result.map(Some), lasts)
             },
         );
     }

@@ -2,6 +2,7 @@
 //! table alone, and hide what home has by their names. Nothing can be made in them.
 
 use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use replica::{Kind, Name, NodeId, Replica, Stat};
@@ -10,6 +11,15 @@ use crate::host::loan::Loan;
 
 /// The ids of points descend from it.
 const LAST: u64 = u64::MAX - 1;
+
+/// A name that begins so leads to the file which the point with the rest of the name hides. No listing has it.
+const ALIAS: &str = ".homenode-hidden-";
+
+/// Returns the path that leads to what home has at the `path` of a point.
+pub(crate) fn alias(path: &Path) -> PathBuf {
+    let name = [ALIAS.as_ref(), path.file_name().unwrap_or_default()].join(OsStr::new(""));
+    path.with_file_name(name)
+}
 
 #[derive(Default)]
 pub(crate) struct Points(Vec<(PathBuf, Stat)>);
@@ -82,6 +92,12 @@ impl Points {
         self.0
             .iter()
             .any(|(path, _)| path.file_name() == Some(name))
+    }
+
+    /// Returns the name at home for which a `name` is an [`alias`].
+    pub(crate) fn behind<'a>(&self, name: &'a OsStr) -> Option<&'a OsStr> {
+        let hidden = name.as_bytes().strip_prefix(ALIAS.as_bytes())?;
+        Some(OsStr::from_bytes(hidden)).filter(|hidden| self.have(hidden))
     }
 
     /// Returns the point with a `name` in a directory.
