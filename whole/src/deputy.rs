@@ -16,6 +16,7 @@ mod network;
 mod running;
 mod sent;
 mod servers;
+mod shadows;
 mod state;
 mod takeover;
 mod tools;
@@ -65,6 +66,8 @@ struct Deputy {
     /// Their lock comes before the mirror's.
     twins: network::Twins,
     servers: servers::Servers,
+    /// No other lock is taken under theirs.
+    shadows: shadows::Shadows,
     /// Held while a batch of the log is applied, and by whoever else changes home's files, withdraws failures or gives
     /// the log up. Its lock comes after the twins', and before the mirror's.
     batch: Mutex<()>,
@@ -109,6 +112,7 @@ pub fn serve() -> anyhow::Result<()> {
     let make_temporary = |_: &_| confine::broker::make_directory(&std::env::temp_dir());
     let temporary = confined.as_ref().map(make_temporary).transpose()?;
     let mut guard = guard::start(&journal.file, temporary.as_slice()).context("start the guard")?;
+    let shadows = shadows::Shadows::start().context("start the parent of shadows")?;
     let listener = UnixListener::from(std::io::stdin().as_fd().try_clone_to_owned()?);
     sys::process::discard(0..2)?;
     let grants = confined.as_mut().map(|confined| {
@@ -156,6 +160,7 @@ pub fn serve() -> anyhow::Result<()> {
         began: Instant::now(),
         twins: network::Twins::new()?,
         servers: servers::Servers::default(),
+        shadows,
         batch: Mutex::default(),
         mirror: Timed::new(mirror),
         announced: Mutex::default(),
@@ -199,6 +204,7 @@ pub fn serve() -> anyhow::Result<()> {
     deputy.start("watch", watcher::watch)?;
     deputy.start("twins", network::serve)?;
     deputy.start("tools", tools::serve)?;
+    deputy.start("shadows", shadows::pass_signals_on)?;
     if deputy.setup.route.way != Way::Embedded {
         let lanes = runtime.lanes.clone();
         deputy.start("contact", move |deputy| contact::follow(deputy, &lanes))?;
@@ -359,6 +365,7 @@ impl Deputy {
     fn lose(&self, why: String) {
         self.twins.clear();
         self.between_batches(Mirror::abandon);
+        self.shadows.clear();
         let streams = self.change(|state| {
             state.lost.get_or_insert(why);
             Vec::from_iter(state.streams.values().cloned())

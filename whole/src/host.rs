@@ -79,6 +79,7 @@ impl Services {
         let connections = self.network.connections.all();
         connections.iter().for_each(|stream| stream.flush());
         self.opens.report();
+        self.files.report_exits(&self.processes);
         self.files.reconcile_shared_memory(Pass::Contents);
         self.files.barrier()
     }

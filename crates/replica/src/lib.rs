@@ -33,6 +33,7 @@ mod messages;
 mod name;
 mod node;
 mod replica;
+pub mod pid_file;
 pub mod salvage;
 mod volume;
 

@@ -76,6 +76,8 @@ pub(crate) struct Edits {
     pub(crate) mtime_at_home: Option<Time>,
     /// The mtimes with which a fetch may have put it there.
     pub(crate) mtimes_saved: Vec<Time>,
+    /// What jobs see in place of its content.
+    pub(crate) pid_file: Option<Box<crate::pid_file::PidFile>>,
 }
 
 impl Node {

@@ -10,6 +10,7 @@ mod locks;
 mod losses;
 mod names;
 mod opens;
+mod pid_files;
 mod room;
 mod scratch;
 mod sending;
@@ -213,7 +214,7 @@ impl Replica {
             has_own_user,
             has_own_group,
             nlink: attr.nlink,
-            size: attr.size,
+            size: self.pid_file(id).map_or(attr.size, |file| file.bytes.len() as u64),
             blocks: attr.blocks,
             atime: attr.atime,
             mtime: attr.mtime,

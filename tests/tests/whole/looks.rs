@@ -87,3 +87,18 @@ END
     );
     assert_eq!(said, "640 750 640 750 600 700 750 750 700 640 640 600\n");
 }
+
+#[test]
+fn new_files_and_old_ones_are_the_users_on_a_share_that_shows_another_id() {
+    let said = as_natively(
+        r#"mkdir server share; printf '#!/bin/sh\nexec /usr/lib/openssh/sftp-server\n' > sftp; chmod +x sftp
+        echo old | tee server/file > server/private; chmod 600 server/private; cat > script <<'END'
+sshfs -o ssh_command=$PWD/sftp,allow_other,uid=7,gid=7 here:$PWD/server share
+setpriv --reuid 8 --regid 8 --clear-groups $W sh -c '
+    cd share; cat private; echo more >> file; echo new > made; chmod 640 file; touch -d 2001-01-01 file; stat -c %a private'
+cat server/file server/made; stat -c '%a %.4y' server/file; umount -l share
+END
+        chmod 777 .; W="${W/mosexec/mosexec --linger 0}" unshare -m sh script | xargs"#,
+    );
+    assert_eq!(said, "old 600 old more new 640 2001\n");
+}

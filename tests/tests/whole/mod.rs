@@ -15,6 +15,8 @@ mod locks;
 mod looks;
 mod mounts;
 mod network;
+mod pid_files;
+mod results;
 mod scale;
 mod secrets;
 mod tasks;

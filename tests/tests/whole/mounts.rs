@@ -126,3 +126,14 @@ show(lambda: os.open("made/file", os.O_CREAT | os.O_WRONLY))
 show(lambda: os.open("made", os.O_TMPFILE | os.O_WRONLY))'"#,
     );
 }
+
+#[test]
+fn inode_numbers_fit_an_old_program_on_each_file_system() {
+    let said = as_natively(&apart(
+        r#"mkdir one two; for disk in one two; do mount -t tmpfs none $disk; echo $disk > $disk/file; done
+        at_home=$(stat -c %i {one,two}/file /etc/passwd); [ "$($W stat -c %i {one,two}/file /etc/passwd)" = "$at_home" ] && echo same
+        $W bash -c 'mkdir one/dir; touch made one/made; for number in $(stat -c %i made one/*); do echo $((number >> 32)); done
+            stat -c %d.%i {one,two}/* made | sort | uniq -d'"#,
+    ));
+    assert_eq!(said, "same\n0\n0\n0\n0\n");
+}

@@ -81,3 +81,29 @@ fn a_change_during_the_first_lookup_of_a_file_is_seen() {
     );
     assert_eq!(said, "seen\n");
 }
+
+#[test]
+fn an_edit_by_a_new_link_reaches_the_next_job_although_no_job_has_used_the_file() {
+    let said = output(
+        r#"mkdir -p project/below store; cd project; echo old | tee source > below/mapped; $W ls . below > /dev/null
+        ln source ../store/link; echo edited > ../store/link
+        python3 -c 'import mmap, os; page = mmap.mmap(os.open("below/mapped", os.O_RDWR), 0); page[:3] = b"new"
+os.system("$W stat -c %s source; $W find below -type f -newer source; $W cat source below/mapped".replace("$W", "'"$W"'"))'"#,
+    );
+    assert!(said.starts_with("7\n") && said.ends_with("edited\nnew\n"), "{said}");
+}
+
+#[test]
+fn a_program_that_an_earlier_job_has_run_stays_whole_when_home_replaces_it() {
+    let said = output(
+        r#"head -c 20000000 /dev/urandom > noise; gcc -o program -x c - <<'END'
+#include <stdio.h>
+__asm__(".section .rodata; table: .incbin \"noise\"; .byte 7; .incbin \"noise\"; .text");
+extern const volatile char table[];
+int main(int count) { puts("running"); fflush(stdout); if (count > 1) { getchar(); printf("%d\n", table[20000000]); } }
+END
+        $W ./program > /dev/null; mkfifo input output; $W ./program again < input > output & exec 3> input 4< output
+        read <&4; rm program; echo >&3; cat <&4; wait $!"#,
+    );
+    assert_eq!(said, "7\n");
+}

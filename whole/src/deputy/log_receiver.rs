@@ -70,6 +70,7 @@ pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, 
                 return deputy.lose(why);
             }
             deputy.twins.advance(deputy, reached);
+            deputy.shadows.advance(reached);
             deputy.change(|state| {
                 state.applied = state.applied.max(reached);
                 state.add_problems(&problems);

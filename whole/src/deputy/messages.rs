@@ -102,9 +102,18 @@ impl Deputy {
             ToHome::Closing => self.change(|state| state.is_closing = true),
             ToHome::Drained => self.change(|state| state.has_ended = true),
             ToHome::Progress(progress) => lock(&self.state).progress = progress,
-            ToHome::Processes(processes) => self.change(|state| {
-                (state.processes, state.listings) = (processes, state.listings + 1)
-            }),
+            ToHome::Processes(processes) => {
+                (processes.iter()).for_each(|it| _ = self.shadows.cast((it.pid, it.began), None));
+                self.change(|state| (state.processes, state.listings) = (processes, state.listings + 1))
+            }
+            ToHome::Shadow(processes) => {
+                let ids = (processes.iter()).map(|it| self.shadows.cast((it.pid, it.began), Some(&it.name)));
+                self.host.send(&ToHost::Shadows(ids.collect()))
+            }
+            ToHome::Exited(pids, after) => {
+                let applied = lock(&self.state).applied;
+                self.shadows.note_exits(&pids, after, applied)
+            }
             ToHome::Unsent(mut named, count) => {
                 named.truncate(crate::shared::untold::NAMED_MAX);
                 lock(&self.state).unsent = (named, count);

@@ -69,10 +69,9 @@ fn talk(deputy: &Deputy, tool: &UnixStream) -> anyhow::Result<()> {
             Ok(Reply::Revoked)
         }
         Request::Signal { pid, began, signal } => {
-            let is_listed = |process: &Process| (process.pid, process.began) == (pid, began);
-            let lives = lock(&deputy.state).processes.iter().any(is_listed);
-            deputy.host.send(&ToHost::Signal { pid, began, signal });
-            lives.then_some(Reply::Noted).ok_or("the process has ended")
+            let process = deputy.shadows.behind(pid).filter(|(_, own)| *own == began);
+            let send = |(pid, began)| deputy.host.send(&ToHost::Signal { pid, began, signal });
+            process.map(send).map(|()| Reply::Noted).ok_or("the process has ended")
         }
         Request::Dump { .. } => Ok(Reply::Dumped(dump(deputy))),
         Request::Checkpoint { .. } | Request::Task(_) => {
@@ -140,9 +139,9 @@ fn list(deputy: &Deputy) -> Listing {
         .processes
         .clone();
     let cut = |text: &str| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
-    let describe = |process: &Process| job::Process {
-        pid: process.pid,
-        parent: process.parent,
+    let describe = |(pid, process): (i32, &Process)| job::Process {
+        pid,
+        parent: (deputy.shadows.of(process.parent)).unwrap_or(std::process::id().cast_signed()),
         uid: sys::process::ids().uid,
         command: cut(&process.command),
         name: cut(&process.name),
@@ -163,6 +162,8 @@ fn list(deputy: &Deputy) -> Listing {
         threads: process.threads,
         ..job::Process::default()
     };
+    // An id that no shadow has would lead `kill` to another process.
+    let with_shadows = processes.iter().filter_map(|process| Some((deputy.shadows.of(process.pid)?, process)));
     Listing {
         home: deputy.setup.route.home.clone(),
         cluster: deputy.setup.route.cluster.clone(),
@@ -176,7 +177,7 @@ fn list(deputy: &Deputy) -> Listing {
         ),
         confined: deputy.setup.confined.is_some(),
         kept: Kept::Locked,
-        processes: processes.iter().take(PROCESSES_MAX).map(describe).collect(),
+        processes: with_shadows.take(PROCESSES_MAX).map(describe).collect(),
         ..Listing::default()
     }
 }

@@ -158,6 +158,8 @@ impl Stay {
         services.network.restore_twins();
         let locks = Arc::clone(&services.locks);
         threads::spawn("restore-locks", move || locks.restore())?;
+        let files = Arc::clone(&services.files);
+        threads::spawn("pid-files", move || files.renew_pid_files())?;
         // Sending fails only while this process ends.
         let _ = self.orders.send(Order::Rejoin);
         Ok((messages.collect(), receiver))

@@ -12,9 +12,11 @@ pub(super) mod opens;
 mod own_files;
 mod packs;
 mod parking;
+pub(super) mod pid_files;
 pub(super) mod prefetch;
 mod reads;
 pub(super) mod saver;
+mod shadows;
 pub(super) mod shared_memory;
 pub(super) mod spool;
 pub(super) mod stale;
@@ -74,6 +76,8 @@ pub(super) struct Files {
     written_bytes: AtomicU64,
     /// Held while room is made on the disk, and shared by each write.
     room: RwLock<()>,
+    /// Held during a change of a pid file. Its lock comes before all others.
+    translating: Mutex<()>,
 }
 
 /// What jobs have cost since the container's start.
@@ -111,6 +115,7 @@ pub(super) struct State {
     pub(super) is_lost: bool,
     /// How often home has come back to a detached job.
     returns: u64,
+    shadows: shadows::Shadows,
 }
 
 impl State {
@@ -151,6 +156,7 @@ impl Files {
             heard: 0,
             is_lost: false,
             returns: 0,
+            shadows: shadows::Shadows::default(),
         };
         Ok(Files {
             state: Timed::new(state),
@@ -170,6 +176,7 @@ impl Files {
             disk: Disk::open(storage.directory.as_deref())?,
             written_bytes: 0.into(),
             room: RwLock::default(),
+            translating: Mutex::default(),
         })
     }
 

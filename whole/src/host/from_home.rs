@@ -56,6 +56,7 @@ pub(super) fn listen(
                 ToHost::Signal { pid, began, signal } => {
                     order(Order::Signal { pid, began, signal })
                 }
+                ToHost::Shadows(ids) => files.note_shadows(ids),
                 ToHost::Ping => files.home.send(&ToHome::Pong),
                 ToHost::End => order(Order::End),
                 ToHost::Welcome(_) | ToHost::Adopted(_) | ToHost::Pong => {}

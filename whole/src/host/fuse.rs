@@ -48,6 +48,7 @@ const WANTED: [InitFlags; 7] = [
 ];
 
 /// Answers the requests of one connection.
+#[derive(Clone)]
 pub(super) struct Server {
     files: Arc<Files>,
     /// The file that the kernel knows as the root.
@@ -268,7 +269,12 @@ impl fuser::Filesystem for Server {
     }
 
     fn readlink(&self, _: &Request, ino: INodeNo, reply: ReplyData) {
-        match self.at_once(|replica| Ok(replica.attr(self.node(ino))?.target.clone())) {
+        let id = self.node(ino);
+        let text = |replica: &mut Replica| match replica.pid_file(id) {
+            Some(link) => Ok(link.bytes.clone()),
+            None => Ok(replica.attr(id)?.target.to_vec()),
+        };
+        match self.at_once(text) {
             Ok(target) => reply.data(&target),
             Err(refusal) => reply.error(errno(refusal)),
         }
@@ -442,6 +448,10 @@ impl fuser::Filesystem for Server {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        if let Some(file) = sys::thread::lock(&self.files.state).replica.pid_file(self.node(ino)) {
+            let rest = file.bytes.get(offset as usize..).unwrap_or_default();
+            return reply.data(&rest[..rest.len().min(size as usize)]);
+        }
         chunks::read(
             &self.files,
             self.node(ino),
@@ -468,7 +478,7 @@ impl fuser::Filesystem for Server {
         self.files
             .actors
             .note(request.pid(), || Some(self.node(ino)));
-        self.take_write(self.node(ino), offset, data, (how, flags), reply);
+        self.take_write((request.pid(), self.node(ino)), offset, data, (how, flags), reply);
     }
 
     fn fallocate(

@@ -90,6 +90,7 @@ impl Side for HostSide {
     fn mark(&self) -> Seq {
         self.services.network.catch_up();
         self.services.opens.report_before_output();
+        self.services.files.report_exits(&self.services.processes);
         match self.channel {
             // Progress is shown at once.
             Channel::Console | Channel::Input => self.services.files.promised(),
@@ -198,16 +199,14 @@ impl Jobs {
                 Order::Save => _ = self.services.saver.save(),
                 // It fails if the process has ended.
                 Order::Signal { pid, began, signal } => {
+                    self.catch_up();
                     _ = self.services.processes.signal((pid, began), signal)
                 }
                 Order::List => {
-                    let (home, processes) = (
-                        Arc::clone(&self.files.home),
-                        Arc::clone(&self.services.processes),
-                    );
+                    let services = Arc::clone(&self.services);
                     // Without a thread home's question times out.
                     let _ = threads::spawn("list", move || {
-                        home.send(&ToHome::Processes(processes.list()))
+                        services.files.list_processes(&services.processes)
                     });
                 }
                 Order::Leave => {

@@ -17,8 +17,10 @@ use sys::proc_text::stat::{Field, Stat};
 
 use super::files::Files;
 use crate::shared::threads;
-use crate::shared::wire::Process;
+use crate::shared::wire::{Identity, Process};
 
+/// The name of each job's leader, which is no process of the job.
+const LEADER: &str = "homenode-leader";
 /// The unit of times in `/proc`, on x86-64.
 const TICK: Duration = Duration::from_millis(10);
 /// How long the mappings are waited for. A process that waits for the replica can keep them from being read.
@@ -110,6 +112,21 @@ impl Processes {
     /// Whether a process or a thread has this id.
     pub(super) fn has(&self, pid: i32) -> bool {
         rustix::fs::statat(&self.proc, pid.to_string(), AtFlags::empty()).is_ok()
+    }
+
+    /// Returns the process of a job that has a thread with this id. It may be waiting for the replica.
+    pub(super) fn identify(&self, thread: i32) -> Option<Identity> {
+        let proc = format!("/proc/self/fd/{}", self.proc.as_raw_fd());
+        let status = proc_text::read(format!("{proc}/{thread}/status")).ok()?;
+        let pid = proc_text::status_field(&status, "Tgid:")?.trim().parse().ok()?;
+        let text = proc_text::read(format!("{proc}/{pid}/stat")).ok()?;
+        let stat = Stat::of(&text);
+        Some(Identity {
+            pid,
+            parent: stat.get(Field::Parent)?,
+            name: stat.name().filter(|name| pid > 1 && *name != LEADER)?.to_owned(),
+            began: stat.get(Field::StartTicks)?,
+        })
     }
 
     /// Returns the session of a thread, which may be waiting for the replica.
@@ -278,7 +295,7 @@ impl Processes {
             let stat = Stat::of(&text);
             let name = stat
                 .name()
-                .filter(|name| *name != "homenode-leader")?
+                .filter(|name| *name != LEADER)?
                 .to_owned();
             let words = proc_text::bytes(format!("{directory}/cmdline")).ok()?;
             let words = String::from_utf8_lossy(&words[..words.len().min(TEXT_BYTES_MAX)])

@@ -22,7 +22,7 @@ pub use crate::shared::saved::Summary;
 pub use crate::shared::sockets::{Binding, Endpoint, Kind, News, Notice, Twin};
 
 /// Changes with any of these messages.
-pub const VERSION: u16 = 10;
+pub const VERSION: u16 = 11;
 /// The numbers in the first frame of each lane.
 pub const CONTROL_LANE: u64 = 1;
 pub const LOG_LANE: u64 = 2;
@@ -172,6 +172,8 @@ pub enum ToHost {
         began: u64,
         signal: i32,
     },
+    /// Answers [`ToHome::Shadow`].
+    Shadows(Vec<Option<i32>>),
     /// Answers [`ToHome::Ping`].
     Pong,
     /// Asks for a sign of life.
@@ -237,6 +239,10 @@ pub enum ToHome {
     /// What jobs wait for, if that has changed.
     Progress(Progress),
     Processes(Vec<Process>),
+    /// Asks for the ids of *shadows*: processes at home that stand for these.
+    Shadow(Vec<Identity>),
+    /// These processes, which have shadows, have ended. Their changes end with this entry.
+    Exited(Vec<i32>, Seq),
     /// The first of the files whose content waits for the link, each with its entry of the log, and the number of all.
     Unsent(Vec<(Seq, OsString)>, u64),
     /// The changes that did not reach home and that the host keeps, and why it could not save the latest. It comes
@@ -306,6 +312,15 @@ pub struct Process {
     pub memory_bytes: u64,
     pub threads: u64,
     pub nice: i32,
+}
+
+/// What a [`Process`] is known by.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Identity {
+    pub pid: i32,
+    pub parent: i32,
+    pub name: String,
+    pub began: u64,
 }
 
 /// The message of the log's lane.

@@ -53,6 +53,7 @@ impl Replica {
             self.set_mode(id, mode, now)?;
         }
         if let Some(size) = set.size {
+            let size = self.resize_pid_file(id, size);
             self.resize(id, size, now)?;
         }
         let node = self.edit(id, now)?;

@@ -20,9 +20,8 @@ const BEGINNINGS: [&str; 2] = ["lck..", ".#"];
 /// For so long after home has changed a directory any name in it may be a lock. The clocks may differ by two seconds.
 const CONTESTED_SECONDS: u64 = 3;
 
-fn looks_like_lock(name: &[u8]) -> bool {
-    let mut words = name.rsplit(|byte| !byte.is_ascii_alphabetic());
-    let last = words.find(|word| !word.is_empty()).unwrap_or_default();
+pub(super) fn looks_like_lock(name: &[u8]) -> bool {
+    let last = crate::pid_file::last_word(name);
     let begins = |start: &str| {
         name.get(..start.len())
             .is_some_and(|it| it.eq_ignore_ascii_case(start.as_bytes()))

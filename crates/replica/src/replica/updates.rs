@@ -164,6 +164,8 @@ impl Replica {
         if let Some(edits) = &mut node.edits {
             let former = std::mem::replace(&mut edits.content, Content::of(attr.version()));
             (edits.settled, edits.mtime_at_home) = (None, None);
+            let is_written = (node.attr.size, node.attr.mtime) != (attr.size, attr.mtime);
+            edits.pid_file.take_if(|_| is_written);
             self.effects.extend(former.spool.map(Effect::Unspool));
         }
         self.effects.extend(

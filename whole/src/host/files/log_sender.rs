@@ -119,6 +119,7 @@ impl Upload {
             self.files.home.send(&unsent);
         }
         self.services.opens.report_now_and_then();
+        self.files.report_exits(&self.services.processes);
         let waited = self.files.waits().0;
         let is_waiting = waited - std::mem::replace(&mut self.waited, waited) > TICK / 2;
         let progress = Progress {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use fuser::{Errno, Generation, INodeNo, ReplyEmpty, ReplyEntry, Request};
 use protocol::fault_injection;
 use replica::event::Subject;
-use replica::{Kind, NewMode, Place, Refusal, Replica, Stat};
+use replica::{Kind, NewMode, NodeId, Place, Refusal, Replica, Stat};
 use sys::process::Ids;
 use sys::thread::lock;
 
@@ -17,8 +17,8 @@ use super::inodes::Inodes;
 use super::{FOREVER, Server, answer_empty, attributes, of_entry};
 use crate::host::container::mounts;
 use crate::host::files::watchers::Part;
-use crate::host::files::{Files, stale};
-use crate::shared::clock;
+use crate::host::files::{Files, pid_files, stale};
+use crate::shared::{clock, threads};
 
 /// The pid in a request of this process, which the container lacks.
 pub(super) const RUNTIME: u32 = 0;
@@ -167,7 +167,7 @@ impl Server {
     /// file that home has given that name meanwhile.
     fn name<T: Send + 'static>(
         &self,
-        (request, place, may_find): (&Request, Result<Place, Refusal>, bool),
+        (thread, place, may_find): (u32, Result<Place, Refusal>, bool),
         mut call: impl FnMut(&mut Replica, &Place) -> Result<T, Refusal> + Send + 'static,
         done: impl FnOnce(Result<T, i32>) + Send + 'static,
     ) {
@@ -176,7 +176,7 @@ impl Server {
             .clone()
             .ok()
             .filter(|_| may_find)
-            .map(|place| (request.pid(), place));
+            .map(|place| (thread, place));
         let (files, repeated, mut has_asked) =
             (Arc::clone(&self.files), Arc::clone(&self.repeated), false);
         let call = move |replica: &mut Replica| {
@@ -218,8 +218,13 @@ impl Server {
         if temporary.is_none() {
             files.actors.note(thread, || None);
         }
+        let place = self.place(parent, name);
+        let is_lock = |place: &Place| lock(&files.state).replica.purpose(place, kind).is_some();
+        if kind == Kind::Symlink && thread != RUNTIME && place.as_ref().is_ok_and(is_lock) {
+            return self.apart(move |server| server.make_lock_link((thread, place), (mode, target), entry));
+        }
         self.name(
-            (request, self.place(parent, name), kind == Kind::File),
+            (thread, place, kind == Kind::File),
             move |replica, place| replica.create(place, (kind, mode), &target, clock::now()),
             move |result| {
                 if let (Ok(stat), Some(session)) = (result, temporary) {
@@ -228,6 +233,44 @@ impl Server {
                 entry.answer(result.map(Some), lasts)
             },
         );
+    }
+
+    /// Serves a request that waits for home in a thread of its own.
+    fn apart(&self, serve: impl FnOnce(&Server) + Send + 'static) {
+        let server = self.clone();
+        // Without a thread the reply is dropped, which fails the call.
+        let _ = threads::spawn("pid-file", move || serve(&server));
+    }
+
+    fn make_lock_link(&self, (thread, place): (u32, Result<Place, Refusal>), (mode, text): (NewMode, Vec<u8>), entry: Entry) {
+        let link = self.files.lock_link(text, thread);
+        let make = move |replica: &mut Replica, place: &Place| {
+            let id = (replica.create(place, (Kind::Symlink, mode), &link.at_home(), clock::now()))?.node;
+            replica.set_pid_file(id, (!link.pids.is_empty()).then(|| link.clone()));
+            replica.stat(id)
+        };
+        self.name((thread, place, false), make, |result| entry.answer(result.map(Some), FOREVER));
+    }
+
+    /// Lets `serve` give a `file` a further name at `place`. If that makes it a pid file, it is translated first.
+    fn before_naming(
+        &self,
+        (thread, place): (u32, Result<Place, Refusal>),
+        file: impl FnOnce(&Replica) -> Option<NodeId>,
+        serve: impl FnOnce(&Server, (u32, Result<Place, Refusal>)) + Send + 'static,
+    ) {
+        let state = lock(&self.files.state);
+        let written = file(&state.replica).filter(|id| thread != RUNTIME && state.replica.has_spool(*id));
+        let purpose = written.and_then(|id| pid_files::purpose(&state.replica, id, place.as_ref().ok()?));
+        drop(state);
+        match written.zip(purpose) {
+            Some((id, purpose)) => self.apart(move |server| {
+                // A file that cannot be written gets the name as it is.
+                let _ = server.files.make_pid_file(id, purpose, thread);
+                serve(server, (thread, place))
+            }),
+            None => serve(self, (thread, place)),
+        }
     }
 
     pub(super) fn add_link(
@@ -239,11 +282,12 @@ impl Server {
     ) {
         let (id, entry) = (self.node(ino), self.entry(reply));
         self.files.actors.note(request.pid(), || None);
-        self.name(
-            (request, self.place(parent, name), false),
+        let to = (request.pid(), self.place(parent, name));
+        self.before_naming(to, |_| Some(id), move |server, (thread, place)| server.name(
+            (thread, place, false),
             move |replica, place| replica.link(id, place, clock::now()),
             move |result| entry.answer(result.map(Some), FOREVER),
-        );
+        ));
     }
 
     pub(super) fn remove(
@@ -286,12 +330,13 @@ impl Server {
         } else if self.echo(request, from.0, from.1).is_some() {
             return reply.ok();
         }
-        let from = self.place(from.0, from.1);
+        let file = |replica: &Replica| replica.find(self.node(from.0), from.1.as_bytes()).ok()?;
+        let (from, to) = (self.place(from.0, from.1), (request.pid(), self.place(to.0, to.1)));
         self.files.actors.note(request.pid(), || None);
-        self.name(
-            (request, self.place(to.0, to.1), flags == 0),
+        self.before_naming(to, file, move |server, (thread, place)| server.name(
+            (thread, place, flags == 0),
             move |replica, to| replica.rename(&from.clone()?, to, flags, clock::now()),
             |result| answer_empty(reply, result),
-        );
+        ));
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use fuser::{OpenFlags, ReplyWrite, WriteFlags};
 use replica::{NodeId, Refusal, Write};
 
+use super::names::RUNTIME;
 use super::{Server, errno};
 use crate::shared::{clock, threads};
 
@@ -18,7 +19,7 @@ fn answer_write(reply: ReplyWrite, write: Write, result: Result<(), Refusal>) {
 impl Server {
     pub(super) fn take_write(
         &self,
-        id: NodeId,
+        (thread, id): (u32, NodeId),
         offset: u64,
         data: &[u8],
         (how, flags): (WriteFlags, OpenFlags),
@@ -34,6 +35,14 @@ impl Server {
         if how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) {
             // The write is refused for the same reason.
             let _ = self.at_once(|replica| replica.drop_privileges(id, clock::now()));
+        }
+        // This process writes while others wait for it, so it must not wait for home.
+        let purpose = (thread != RUNTIME).then(|| self.files.purpose_of_write(id, offset, data));
+        if let Some(purpose) = purpose.flatten() {
+            let (files, data) = (Arc::clone(&self.files), data.to_vec());
+            let write_it = move || answer_write(reply, write, files.write_pid_file((id, purpose), thread, write, &data));
+            // Without a thread the reply is dropped, which fails the call.
+            return drop(threads::spawn("pid-file", write_it));
         }
         match self.files.write(id, write, data) {
             Err(Refusal::Await(seq)) => {
