@@ -53,7 +53,8 @@ impl PidFile {
         let (bytes, mut end) = (&self.bytes[..], 0);
         let runs = bytes.chunk_by(|one, other| one.is_ascii_digit() == other.is_ascii_digit());
         runs.filter_map(move |run| {
-            let start = std::mem::replace(&mut end, end + run.len());
+            let start = end;
+            end += run.len();
             let is_number = matches!(run, [b'1'..=b'9', ..]);
             let number = str::from_utf8(run).ok().filter(|_| is_number)?.parse().ok()?;
             let word = last_word(bytes[..start].rsplit(|byte| *byte == b'\n').next()?);
