@@ -35,7 +35,10 @@ impl Wanted {
     /// # Errors
     /// It is no pattern, with the remedy.
     pub fn parse(text: &str, directory: &Path, is_typed: bool) -> anyhow::Result<Wanted> {
-        ensure!(!text.is_empty(), "expected a path, which may have the wildcards *, ** and ?");
+        ensure!(
+            !text.is_empty(),
+            "expected a path, which may have the wildcards *, ** and ?"
+        );
         let parts = Path::new(text).components();
         let is_plain = |part: &Component<'_>| {
             !(part.as_os_str().as_encoded_bytes().iter()).any(|byte| b"*?[".contains(byte))
@@ -109,5 +112,9 @@ fn a_pattern_names_files_and_trees_as_in_a_shell() {
         assert!(named.split(' ').all(is_named), "{text}");
         assert!(!others.split(' ').any(is_named), "{text}");
     }
-    assert!(["", "t/*/../x", "t/[", "t/a**"].iter().all(|text| parse(text).is_err()));
+    assert!(
+        ["", "t/*/../x", "t/[", "t/a**"]
+            .iter()
+            .all(|text| parse(text).is_err())
+    );
 }

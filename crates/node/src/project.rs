@@ -54,11 +54,16 @@ pub fn read(directory: &Path) -> anyhow::Result<Project> {
         file.display()
     );
     config_file::read(Some(&file), |text| {
-        let Keys { or_home, there, bring } = toml::from_str(text)?;
+        let Keys {
+            or_home,
+            there,
+            bring,
+        } = toml::from_str(text)?;
         let within = |path: &String| {
             lasting_within(top, path).with_context(|| format!("there = [{path:?}]"))
         };
-        let wanted = |text: &String| wanted_within(top, text).with_context(|| format!("bring = [{text:?}]"));
+        let wanted =
+            |text: &String| wanted_within(top, text).with_context(|| format!("bring = [{text:?}]"));
         Ok(Project {
             or_home,
             bring: bring.iter().map(wanted).collect::<Result<_, _>>()?,

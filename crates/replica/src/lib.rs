@@ -32,8 +32,8 @@ mod log;
 mod messages;
 mod name;
 mod node;
-mod replica;
 pub mod pid_file;
+mod replica;
 pub mod salvage;
 mod volume;
 

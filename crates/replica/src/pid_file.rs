@@ -56,11 +56,17 @@ impl PidFile {
             let start = end;
             end += run.len();
             let is_number = matches!(run, [b'1'..=b'9', ..]);
-            let number = str::from_utf8(run).ok().filter(|_| is_number)?.parse().ok()?;
+            let number = str::from_utf8(run)
+                .ok()
+                .filter(|_| is_number)?
+                .parse()
+                .ok()?;
             let word = last_word(bytes[..start].rsplit(|byte| *byte == b'\n').next()?);
-            let is_apart = |byte: Option<&u8>| byte.is_none_or(|byte| b" \t\r\n\0\"':=,[]{}".contains(byte));
+            let is_apart =
+                |byte: Option<&u8>| byte.is_none_or(|byte| b" \t\r\n\0\"':=,[]{}".contains(byte));
             let is_alone = is_apart(bytes[..start].last()) && is_apart(bytes.get(end));
-            (self.is_link || is_alone && (word.is_empty() || is_about_pids(word))).then_some((start..end, number))
+            (self.is_link || is_alone && (word.is_empty() || is_about_pids(word)))
+                .then_some((start..end, number))
         })
     }
 
@@ -83,13 +89,29 @@ fn only_a_number_in_the_place_of_a_pid_is_translated() {
     for (is_link, written, at_home) in [
         (false, "4711", "99"),
         (false, "      4711\r\n", "      99\r\n"),
-        (false, "4711\n/tmp/a.4711/4711\n 5432 4711\n", "99\n/tmp/a.4711/4711\n 5432 99\n"),
-        (false, "{\"pid\":4711,\"port\":4711}", "{\"pid\":99,\"port\":4711}"),
-        (false, "size = 4711\n1.4711 4711a 04711 -4711 47110", "size = 4711\n1.4711 4711a 04711 -4711 47110"),
+        (
+            false,
+            "4711\n/tmp/a.4711/4711\n 5432 4711\n",
+            "99\n/tmp/a.4711/4711\n 5432 99\n",
+        ),
+        (
+            false,
+            "{\"pid\":4711,\"port\":4711}",
+            "{\"pid\":99,\"port\":4711}",
+        ),
+        (
+            false,
+            "size = 4711\n1.4711 4711a 04711 -4711 47110",
+            "size = 4711\n1.4711 4711a 04711 -4711 47110",
+        ),
         (true, "me@box.4711:17", "me@box.99:17"),
     ] {
         let (bytes, pids) = (written.into(), vec![(4711, 99)]);
-        let file = PidFile { bytes, is_link, pids };
+        let file = PidFile {
+            bytes,
+            is_link,
+            pids,
+        };
         assert_eq!(String::from_utf8_lossy(&file.at_home()), at_home);
     }
 }

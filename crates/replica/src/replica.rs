@@ -214,7 +214,9 @@ impl Replica {
             has_own_user,
             has_own_group,
             nlink: attr.nlink,
-            size: self.pid_file(id).map_or(attr.size, |file| file.bytes.len() as u64),
+            size: self
+                .pid_file(id)
+                .map_or(attr.size, |file| file.bytes.len() as u64),
             blocks: attr.blocks,
             atime: attr.atime,
             mtime: attr.mtime,

@@ -110,3 +110,14 @@ fn a_mosexec_within_the_job_joins_it() {
         "word\n"
     );
 }
+
+#[test]
+fn no_file_of_the_job_takes_the_place_of_a_descriptor_that_cannot_cross() {
+    let said = output(
+        r#"with_socket() { python3 -c 'import os, socket, sys
+own = socket.socket(type=socket.SOCK_DGRAM); os.dup2(os.dup(own.fileno()), int(sys.argv[1])); os.execvp(sys.argv[2], sys.argv[2:])' "$@"; }
+        with_socket 3 $W python3 -c 'import os; file = open("result", "w"); os.write(3, b"message")' 2>&1 | grep -c 'Bad file'; cat result
+        with_socket 0 $W true 2>&1 | grep -c 'cannot pass descriptor 0'"#,
+    );
+    assert_eq!(said, "1\n1\n");
+}

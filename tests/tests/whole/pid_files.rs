@@ -7,8 +7,14 @@ fn a_process_lives_at_home_and_gets_signals_however_its_pid_file_is_made() {
     for (file, make) in [
         ("a.pid", "echo $$ > a.pid"),
         ("pidfile", "printf %s $$ > draft; mv draft pidfile"),
-        ("X0-lock", r#"printf "%10d\n" $$ > draft; ln draft X0-lock; rm draft"#),
-        ("pids/web", r#"mkdir pids; echo 1234567890 > pids/web; echo $$ 1<> pids/web; truncate -s ${#$} pids/web"#),
+        (
+            "X0-lock",
+            r#"printf "%10d\n" $$ > draft; ln draft X0-lock; rm draft"#,
+        ),
+        (
+            "pids/web",
+            r#"mkdir pids; echo 1234567890 > pids/web; echo $$ 1<> pids/web; truncate -s ${#$} pids/web"#,
+        ),
         ("dev.lock", r#"echo "{\"pid\": $$}" > dev.lock"#),
     ] {
         let said = as_natively(&format!(

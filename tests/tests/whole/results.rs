@@ -13,7 +13,7 @@ fn a_program_that_home_has_comes_home_and_the_steps_of_its_build_stay() {
         echo old | tee lib.jar debug/a.o > .state/fresh; printf '#!/bin/sh\n' > script; cd ..
         $W bash -c 'cd target; mkdir -p debug/deps .state; program new debug/deps/app-1; ln debug/deps/app-1 debug/app
             touch -d 2001-01-01 debug/app; program new other; echo new | tee lib.jar debug/a.o > .state/fresh
-            printf "#!/bin/sh\necho new\n" > script; exit 3'; echo $?
+            {{ echo \#!/bin/sh; echo echo new; }} > script; exit 3'; echo $?
         cd target; debug/app; sh script; stat -c '%h %.4y' debug/app; cat lib.jar debug/a.o .state/fresh; find . -type f | wc -l"#
     ));
     assert_eq!(said, "3\nnew\nnew\n2 2001\nnew\nold\nold\n6\n");
@@ -52,7 +52,10 @@ fn patterns_of_the_option_and_of_the_project_name_further_results() {
         cd ..; find . ! -type d -printf '%y %p\n' | sort; cat below/runs/best.pt"#,
     );
     let files = "f ./.homenode.toml\nf ./below/runs/best.pt\nf ./out/a/b/1.pdf\nf ./out/site/c/.page\nl ./out/site/link\n";
-    assert_eq!(said, format!("mosexec: --bring: no file on 2 matches runs/*.txt\n{files}best\n"));
+    assert_eq!(
+        said,
+        format!("mosexec: --bring: no file on 2 matches runs/*.txt\n{files}best\n")
+    );
 }
 
 #[test]
@@ -70,9 +73,15 @@ fn no_program_of_the_host_replaces_one_of_home_unless_a_job_has_built_it() {
 #[test]
 fn a_result_that_cannot_come_home_fails_the_job() {
     let said = run(r#"echo file > out; $W --there out --bring out/a sh -c 'echo > out/a'"#);
-    assert!(said.status == 74 && said.stderr.contains("out/a home: "), "{said:?}");
+    assert!(
+        said.status == 74 && said.stderr.contains("out/a home: "),
+        "{said:?}"
+    );
     let said = run("$W --there out --bring 'out/[' echo run");
-    assert!(said.status == 125 && said.stderr.contains("--bring out/["), "{said:?}");
+    assert!(
+        said.status == 125 && said.stderr.contains("--bring out/["),
+        "{said:?}"
+    );
 }
 
 #[test]

@@ -90,7 +90,10 @@ fn an_edit_by_a_new_link_reaches_the_next_job_although_no_job_has_used_the_file(
         python3 -c 'import mmap, os; page = mmap.mmap(os.open("below/mapped", os.O_RDWR), 0); page[:3] = b"new"
 os.system("$W stat -c %s source; $W find below -type f -newer source; $W cat source below/mapped".replace("$W", "'"$W"'"))'"#,
     );
-    assert!(said.starts_with("7\n") && said.ends_with("edited\nnew\n"), "{said}");
+    assert!(
+        said.starts_with("7\n") && said.ends_with("edited\nnew\n"),
+        "{said}"
+    );
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::PathBuf;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::sys::socket::{SockType, UnixAddr, getsockname, getsockopt, sockopt};
 use protocol::messages::supervisor_setup::There;
@@ -17,7 +17,7 @@ use sys::{limits, process};
 use super::terminal::Terminal;
 use super::{Options, jobserver};
 use crate::shared::by_proc;
-use crate::shared::job::{Channel, FILES_MAX, Inherited, Source, Spec, WORD_BYTES_MAX};
+use crate::shared::job::{Channel, FILES_MAX, Inherited, Source, Spec, WORD_BYTES_MAX, Work};
 use crate::shared::view::is_of_container;
 
 /// The devices that the container has, by their minor numbers.
@@ -94,14 +94,26 @@ impl Inheritance {
             .iter()
             .find(|open| !open.is_exact(terminal.as_ref()))
             .map(|open| open.numbers[0]);
-        let described = open.into_iter().filter_map(|open| {
-            Some((
-                Inherited {
-                    source: open.source(terminal.as_ref())?,
-                    numbers: open.numbers,
-                },
-                open.file,
-            ))
+        let staying = open
+            .iter()
+            .filter(|open| open.source(terminal.as_ref()).is_none());
+        let standard = staying
+            .flat_map(|open| &open.numbers)
+            .find(|number| **number <= 2);
+        if let (Some(number), Work::Command) = (standard, options.work) {
+            bail!(
+                "--whole cannot pass descriptor {number} on, which is no file, pipe, terminal or connection: redirect it"
+            );
+        }
+        let described = open.into_iter().map(|open| {
+            // Its number stays taken: otherwise the job's next file would get what is meant for this one.
+            let source = open.source(terminal.as_ref()).unwrap_or(Source::Path {
+                path: "/dev/null".into(),
+                flags: libc::O_PATH,
+                offset: 0,
+            });
+            let numbers = open.numbers;
+            (Inherited { source, numbers }, open.file)
         });
         let (mut inherited, files): (Vec<_>, _) = described.unzip();
         inherited.extend(tokens);
@@ -304,7 +316,7 @@ impl Open {
         }
     }
 
-    /// `None`: the file cannot cross, and is closed in the job.
+    /// `None`: the file cannot cross.
     fn source(&self, terminal: Option<&Terminal>) -> Option<Source> {
         let (kind, access) = (self.meta.file_type(), self.flags & libc::O_ACCMODE);
         let is_output = access == libc::O_WRONLY

@@ -104,10 +104,13 @@ impl Deputy {
             ToHome::Progress(progress) => lock(&self.state).progress = progress,
             ToHome::Processes(processes) => {
                 (processes.iter()).for_each(|it| _ = self.shadows.cast((it.pid, it.began), None));
-                self.change(|state| (state.processes, state.listings) = (processes, state.listings + 1))
+                self.change(|state| {
+                    (state.processes, state.listings) = (processes, state.listings + 1)
+                })
             }
             ToHome::Shadow(processes) => {
-                let ids = (processes.iter()).map(|it| self.shadows.cast((it.pid, it.began), Some(&it.name)));
+                let ids = (processes.iter())
+                    .map(|it| self.shadows.cast((it.pid, it.began), Some(&it.name)));
                 self.host.send(&ToHost::Shadows(ids.collect()))
             }
             ToHome::Exited(pids, after) => {

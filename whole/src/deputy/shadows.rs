@@ -53,7 +53,9 @@ impl Table {
 
     fn advance(&mut self, applied: Seq) {
         self.applied = self.applied.max(applied);
-        let due = self.ending.extract_if(.., |(after, _)| *after <= self.applied);
+        let due = self
+            .ending
+            .extract_if(.., |(after, _)| *after <= self.applied);
         let ids = Vec::from_iter(due.map(|(_, id)| id));
         if !ids.is_empty() {
             self.order(&Order::End(ids));

@@ -71,7 +71,10 @@ fn talk(deputy: &Deputy, tool: &UnixStream) -> anyhow::Result<()> {
         Request::Signal { pid, began, signal } => {
             let process = deputy.shadows.behind(pid).filter(|(_, own)| *own == began);
             let send = |(pid, began)| deputy.host.send(&ToHost::Signal { pid, began, signal });
-            process.map(send).map(|()| Reply::Noted).ok_or("the process has ended")
+            process
+                .map(send)
+                .map(|()| Reply::Noted)
+                .ok_or("the process has ended")
         }
         Request::Dump { .. } => Ok(Reply::Dumped(dump(deputy))),
         Request::Checkpoint { .. } | Request::Task(_) => {
@@ -163,7 +166,9 @@ fn list(deputy: &Deputy) -> Listing {
         ..job::Process::default()
     };
     // An id that no shadow has would lead `kill` to another process.
-    let with_shadows = processes.iter().filter_map(|process| Some((deputy.shadows.of(process.pid)?, process)));
+    let with_shadows = processes
+        .iter()
+        .filter_map(|process| Some((deputy.shadows.of(process.pid)?, process)));
     Listing {
         home: deputy.setup.route.home.clone(),
         cluster: deputy.setup.route.cluster.clone(),

@@ -448,7 +448,10 @@ impl fuser::Filesystem for Server {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        if let Some(file) = sys::thread::lock(&self.files.state).replica.pid_file(self.node(ino)) {
+        if let Some(file) = sys::thread::lock(&self.files.state)
+            .replica
+            .pid_file(self.node(ino))
+        {
             let rest = file.bytes.get(offset as usize..).unwrap_or_default();
             return reply.data(&rest[..rest.len().min(size as usize)]);
         }
@@ -478,7 +481,13 @@ impl fuser::Filesystem for Server {
         self.files
             .actors
             .note(request.pid(), || Some(self.node(ino)));
-        self.take_write((request.pid(), self.node(ino)), offset, data, (how, flags), reply);
+        self.take_write(
+            (request.pid(), self.node(ino)),
+            offset,
+            data,
+            (how, flags),
+            reply,
+        );
     }
 
     fn fallocate(

@@ -118,13 +118,19 @@ impl Processes {
     pub(super) fn identify(&self, thread: i32) -> Option<Identity> {
         let proc = format!("/proc/self/fd/{}", self.proc.as_raw_fd());
         let status = proc_text::read(format!("{proc}/{thread}/status")).ok()?;
-        let pid = proc_text::status_field(&status, "Tgid:")?.trim().parse().ok()?;
+        let pid = proc_text::status_field(&status, "Tgid:")?
+            .trim()
+            .parse()
+            .ok()?;
         let text = proc_text::read(format!("{proc}/{pid}/stat")).ok()?;
         let stat = Stat::of(&text);
         Some(Identity {
             pid,
             parent: stat.get(Field::Parent)?,
-            name: stat.name().filter(|name| pid > 1 && *name != LEADER)?.to_owned(),
+            name: stat
+                .name()
+                .filter(|name| pid > 1 && *name != LEADER)?
+                .to_owned(),
             began: stat.get(Field::StartTicks)?,
         })
     }
@@ -293,10 +299,7 @@ impl Processes {
         let describe = |(pid, directory): (i32, String)| {
             let text = proc_text::read(format!("{directory}/stat")).ok()?;
             let stat = Stat::of(&text);
-            let name = stat
-                .name()
-                .filter(|name| *name != LEADER)?
-                .to_owned();
+            let name = stat.name().filter(|name| *name != LEADER)?.to_owned();
             let words = proc_text::bytes(format!("{directory}/cmdline")).ok()?;
             let words = String::from_utf8_lossy(&words[..words.len().min(TEXT_BYTES_MAX)])
                 .replace('\0', " ");

@@ -36,8 +36,15 @@ impl Replica {
             return id.0;
         }
         let device = node.attr.device;
-        let root = self.mount_root(node.attr.mount);
-        let index = match root.filter(|root| root.kind == Kind::Directory && root.device == device) {
+        // A mounted file is shown in the file system of its directory.
+        let above = (node.place.as_ref()).filter(|_| node.directory.is_none());
+        let within = above
+            .and_then(|place| self.attr(place.dir).ok())
+            .unwrap_or(&node.attr);
+        let index = match self
+            .mount_root(within.mount)
+            .filter(|root| root.device == device)
+        {
             Some(_) => None,
             None => self.devices.iter().position(|other| *other == device),
         };
@@ -55,5 +62,8 @@ fn no_number_of_home_is_shown_as_that_of_a_new_file() {
             assert_eq!(of_home(ino, index) as u32, ino as u32);
         }
     }
-    assert_eq!((of_home(12, 0), after(OF_HOST.start)), (12, OF_HOST.start + 1));
+    assert_eq!(
+        (of_home(12, 0), after(OF_HOST.start)),
+        (12, OF_HOST.start + 1)
+    );
 }

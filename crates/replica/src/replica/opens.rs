@@ -48,7 +48,10 @@ impl Replica {
     /// Returns the files that may have these inode numbers.
     pub fn shown_as(&self, inodes: &HashSet<u64>) -> impl Iterator<Item = NodeId> {
         inodes.iter().flat_map(|&ino| {
-            let shown = self.opens.shown.range((ino, NodeId(0))..=(ino, NodeId(u64::MAX)));
+            let shown = self
+                .opens
+                .shown
+                .range((ino, NodeId(0))..=(ino, NodeId(u64::MAX)));
             // The kernel shows the id until it has asked for the attributes.
             shown.map(|(_, id)| *id).chain([NodeId(ino)])
         })
@@ -56,9 +59,14 @@ impl Replica {
 
     /// Records that the kernel reads a file. The kernel may keep those pages, and want others in a later job.
     pub fn note_read(&mut self, id: NodeId) {
-        let is_large = |node: &crate::node::Node| node.attr.size > crate::CHUNK_BYTES && node.needs_home();
-        if self.node(id).is_ok_and(is_large) && !self.opens.read.iter().rev().any(|other| *other == id) {
-            let Opens { read, has_unheld, .. } = &mut self.opens;
+        let is_large =
+            |node: &crate::node::Node| node.attr.size > crate::CHUNK_BYTES && node.needs_home();
+        if self.node(id).is_ok_and(is_large)
+            && !self.opens.read.iter().rev().any(|other| *other == id)
+        {
+            let Opens {
+                read, has_unheld, ..
+            } = &mut self.opens;
             read.drain(..read.len().saturating_sub(READ_MAX - 1));
             read.push_back(id);
             *has_unheld = true;

@@ -184,7 +184,12 @@ pub(super) struct Details {
 
 impl Details {
     /// `is_local`: the file system has no server. A server knows the user by another id, and decides on access itself.
-    pub(super) fn read(dir: &OwnedFd, name: &OsStr, status: &Status, is_local: bool) -> Result<Details> {
+    pub(super) fn read(
+        dir: &OwnedFd,
+        name: &OsStr,
+        status: &Status,
+        is_local: bool,
+    ) -> Result<Details> {
         if status.identity.kind == Kind::Symlink {
             let target = rustix::fs::readlinkat(dir, name, Vec::new())?.into_bytes();
             return Ok(Details {

@@ -40,7 +40,10 @@ pub(super) fn start() -> io::Result<(UnixStream, PipeReader)> {
         process::discard(2..3)?;
         process::close_from(3);
         let orders = io::stdin().as_fd().try_clone_to_owned()?;
-        serve(&orders.into(), &io::stdout().as_fd().try_clone_to_owned()?.into())
+        serve(
+            &orders.into(),
+            &io::stdout().as_fd().try_clone_to_owned()?.into(),
+        )
     };
     process::exit_now(run().is_err().into())
 }
@@ -48,9 +51,12 @@ pub(super) fn start() -> io::Result<(UnixStream, PipeReader)> {
 /// Waits for signals that shadows have got, and returns each behind the id of its shadow. None: the pipe has ended.
 pub(super) fn next_signals(mut pipe: &PipeReader) -> Vec<(i32, i32)> {
     let mut reports = [[[0; 4]; 2]; 1024];
-    let bytes = pipe.read(reports.as_flattened_mut().as_flattened_mut()).unwrap_or(0);
+    let bytes = pipe
+        .read(reports.as_flattened_mut().as_flattened_mut())
+        .unwrap_or(0);
     let read = reports.iter().take(bytes / size_of_val(&reports[0]));
-    read.map(|words| words.map(i32::from_ne_bytes).into()).collect()
+    read.map(|words| words.map(i32::from_ne_bytes).into())
+        .collect()
 }
 
 fn report(mut pipe: &PipeWriter, (id, signal): (i32, i32)) {
@@ -73,7 +79,17 @@ fn serve(orders: &UnixStream, deputy: &PipeWriter) -> io::Result<()> {
         changes.take();
         while let Ok(Some((id, status))) = signal_sets::changed_child() {
             let is_gone = !libc::WIFSTOPPED(status) && shadows.remove(&id);
-            report(deputy, (id, if is_gone { libc::SIGKILL } else { libc::SIGSTOP }));
+            report(
+                deputy,
+                (
+                    id,
+                    if is_gone {
+                        libc::SIGKILL
+                    } else {
+                        libc::SIGSTOP
+                    },
+                ),
+            );
         }
         if order.is_empty() {
             continue;
@@ -81,8 +97,11 @@ fn serve(orders: &UnixStream, deputy: &PipeWriter) -> io::Result<()> {
         let made = match local::receive(orders)?.0 {
             Order::Make(name) => make(name, &to_parent).ok(),
             Order::End(mut ids) => {
-                ids.retain(|id| shadows.remove(id) && signal_sets::kill(*id, libc::SIGKILL).is_ok());
-                ids.into_iter().try_for_each(|id| process::wait_for(id).map(drop))?;
+                ids.retain(|id| {
+                    shadows.remove(id) && signal_sets::kill(*id, libc::SIGKILL).is_ok()
+                });
+                ids.into_iter()
+                    .try_for_each(|id| process::wait_for(id).map(drop))?;
                 None
             }
         };

@@ -19,10 +19,10 @@ use replica::Time;
 
 use crate::host::fuse::points::alias;
 use crate::host::loan::Loan;
+use crate::shared::clock;
 use crate::shared::entries::mtime;
 use crate::shared::job::{Exit, NOT_WRITTEN, Spec, Work};
 use crate::shared::untold::NAMED_MAX;
-use crate::shared::clock;
 
 /// A directory of the host, and which of its programs replace those of home.
 struct Shown {
@@ -75,7 +75,10 @@ impl Results {
     pub(super) fn expect(spec: &Spec, loan: &Loan) -> Results {
         let began = clock::read(ClockId::CLOCK_REALTIME_COARSE);
         let has_results = matches!(spec.work, Work::Command | Work::Detach);
-        let directories = loan.shown.iter().filter(|(_, bind)| has_results && bind.is_directory());
+        let directories = loan
+            .shown
+            .iter()
+            .filter(|(_, bind)| has_results && bind.is_directory());
         let directories = directories.map(|(there, _)| Shown {
             path: there.path.clone(),
             at_home: alias(&there.path),
@@ -95,17 +98,24 @@ impl Results {
             began,
         };
         if spec.work == Work::Detach {
-            (results.directories.iter()).for_each(|shown| results.list_ahead(shown, &shown.path, &shown.at_home));
+            (results.directories.iter())
+                .for_each(|shown| results.list_ahead(shown, &shown.path, &shown.at_home));
         }
         results
     }
 
     /// Has the replica list what home has at `path`. Home may be away at the job's end.
     fn list_ahead(&self, shown: &Shown, path: &Path, at_home: &Path) {
-        let has_programs = shown.programs_since.is_some() && (path == shown.path || !kinds::is_intermediate(path));
+        let has_programs =
+            shown.programs_since.is_some() && (path == shown.path || !kinds::is_intermediate(path));
         if has_programs || self.wanted.iter().any(|wanted| wanted.may_enter(path)) {
-            let below = entries(at_home).into_iter().flatten().filter(|(_, is_directory)| *is_directory);
-            below.for_each(|(name, _)| self.list_ahead(shown, &path.join(&name), &at_home.join(&name)));
+            let below = entries(at_home)
+                .into_iter()
+                .flatten()
+                .filter(|(_, is_directory)| *is_directory);
+            below.for_each(|(name, _)| {
+                self.list_ahead(shown, &path.join(&name), &at_home.join(&name))
+            });
         }
     }
 
@@ -134,11 +144,21 @@ impl Results {
                 "this machine keeps its older {first}{more}, which the job has changed on {host}: --bring gets such files"
             ));
         }
-        let is_there = |wanted: &Wanted| self.directories.iter().any(|shown| wanted.may_enter(&shown.path));
-        let unmatched = (pass.matchers.iter())
-            .filter(|(wanted, _, has_matched)| !has_matched && wanted.is_typed && is_there(wanted) && exit.status == 0);
-        (exit.remarks).extend(unmatched.map(|(wanted, ..)| format!("--bring: no file on {host} matches {wanted}")));
-        let more = pass.failures.split_off(pass.failures.len().min(NAMED_MAX)).len();
+        let is_there = |wanted: &Wanted| {
+            self.directories
+                .iter()
+                .any(|shown| wanted.may_enter(&shown.path))
+        };
+        let unmatched = (pass.matchers.iter()).filter(|(wanted, _, has_matched)| {
+            !has_matched && wanted.is_typed && is_there(wanted) && exit.status == 0
+        });
+        (exit.remarks).extend(
+            unmatched.map(|(wanted, ..)| format!("--bring: no file on {host} matches {wanted}")),
+        );
+        let more = pass
+            .failures
+            .split_off(pass.failures.len().min(NAMED_MAX))
+            .len();
         exit.problems.extend(pass.failures);
         (exit.problems).extend((more > 0).then(|| format!("the same holds for {more} more files")));
         if exit.status == 0 && !exit.problems.is_empty() {
@@ -150,7 +170,12 @@ impl Results {
 impl Pass<'_> {
     fn enter(&mut self, directory: &Path, at_home: &Path, programs_since: Option<Time>) {
         let programs_since = programs_since.filter(|_| at_home.is_dir());
-        if programs_since.is_none() && !self.matchers.iter().any(|(wanted, ..)| wanted.may_enter(directory)) {
+        if programs_since.is_none()
+            && !self
+                .matchers
+                .iter()
+                .any(|(wanted, ..)| wanted.may_enter(directory))
+        {
             return;
         }
         let entries = entries(directory).inspect_err(|error| self.fail(directory, error));
@@ -175,9 +200,18 @@ impl Pass<'_> {
         }
     }
 
-    fn visit(&mut self, path: &Path, at_home: &Path, programs_since: Option<Time>) -> io::Result<()> {
+    fn visit(
+        &mut self,
+        path: &Path,
+        at_home: &Path,
+        programs_since: Option<Time>,
+    ) -> io::Result<()> {
         let mut is_wanted = false;
-        for (.., has_matched) in self.matchers.iter_mut().filter(|(_, matches, _)| matches(path)) {
+        for (.., has_matched) in self
+            .matchers
+            .iter_mut()
+            .filter(|(_, matches, _)| matches(path))
+        {
             (is_wanted, *has_matched) = (true, true);
         }
         if !is_wanted && programs_since.is_none() {
@@ -185,7 +219,9 @@ impl Pass<'_> {
         }
         let own = path.symlink_metadata()?;
         let Ok(other) = at_home.symlink_metadata() else {
-            return is_wanted.then(|| self.copy(path, &own, at_home)).unwrap_or(Ok(()));
+            return is_wanted
+                .then(|| self.copy(path, &own, at_home))
+                .unwrap_or(Ok(()));
         };
         let is_rebuilt = ctime(&own) >= self.began;
         let is_same = match own.is_symlink() {
@@ -193,11 +229,18 @@ impl Pass<'_> {
             false => own.len() == other.len() && mtime(&own).is_stored_as(mtime(&other)),
         };
         // A build may give a file any mtime. A copy gets its ctime at home, which can be after the job's next change.
-        let is_newer = ctime(&own) > if is_rebuilt { mtime(&other).min(ctime(&other)) } else { ctime(&other) };
+        let is_newer = ctime(&own)
+            > if is_rebuilt {
+                mtime(&other).min(ctime(&other))
+            } else {
+                ctime(&other)
+            };
         let is_due = programs_since.is_some_and(|since| ctime(&own) >= since);
         if is_same || !is_newer {
             Ok(())
-        } else if is_wanted || is_due && own.is_file() && other.is_file() && kinds::is_program(path, [&own, &other]) {
+        } else if is_wanted
+            || is_due && own.is_file() && other.is_file() && kinds::is_program(path, [&own, &other])
+        {
             self.copy(path, &own, at_home)
         } else {
             self.outdated.extend(is_rebuilt.then(|| path.to_owned()));
@@ -215,7 +258,9 @@ impl Pass<'_> {
         let make = |draft: &Path| {
             if meta.is_symlink() {
                 return std::os::unix::fs::symlink(fs::read_link(path)?, draft);
-            } else if (self.copies.get(&meta.ino())).is_some_and(|copy| fs::hard_link(copy, draft).is_ok()) {
+            } else if (self.copies.get(&meta.ino()))
+                .is_some_and(|copy| fs::hard_link(copy, draft).is_ok())
+            {
                 return Ok(());
             }
             let mut file = File::create_new(draft)?;
@@ -226,9 +271,12 @@ impl Pass<'_> {
             });
             written.inspect_err(|_| _ = fs::remove_file(draft))
         };
-        let draft = tempfile::Builder::new().prefix(".homenode-bring-").make_in(directory, make)?;
+        let draft = tempfile::Builder::new()
+            .prefix(".homenode-bring-")
+            .make_in(directory, make)?;
         draft.persist(to)?;
-        self.copies.extend((meta.nlink() > 1).then(|| (meta.ino(), to.to_owned())));
+        self.copies
+            .extend((meta.nlink() > 1).then(|| (meta.ino(), to.to_owned())));
         Ok(())
     }
 }

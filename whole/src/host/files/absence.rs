@@ -56,7 +56,9 @@ impl Files {
     /// Whether a call waits for home that would not if home were away.
     pub(crate) fn waits_needlessly(&self) -> bool {
         let state = lock(&self.state);
-        state.wanted > state.acknowledged || state.shadows.is_asking || state.parked.keys().any(is_dispensable)
+        state.wanted > state.acknowledged
+            || state.shadows.is_asking
+            || state.parked.keys().any(is_dispensable)
     }
 
     /// Lets all calls go on that lack no file.

@@ -75,7 +75,12 @@ impl Opens {
             let mut hinted = Vec::new();
             if self.is_detached {
                 let held = foldhash::HashSet::from_iter(&held);
-                hinted.extend(state.replica.shown_as(&open.all).filter(|id| held.contains(id)));
+                hinted.extend(
+                    state
+                        .replica
+                        .shown_as(&open.all)
+                        .filter(|id| held.contains(id)),
+                );
             }
             self.files.home.send(&ToHome::Open(held));
             drop(state);

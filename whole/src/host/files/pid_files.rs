@@ -23,7 +23,9 @@ impl Files {
     pub(crate) fn purpose_of_write(&self, id: NodeId, offset: u64, data: &[u8]) -> Option<Purpose> {
         let replica = &lock(&self.state).replica;
         let is_small = offset.saturating_add(data.len() as u64) <= BYTES_MAX;
-        let by_name = || purpose(replica, id, replica.place(id)?).filter(|_| data.iter().any(u8::is_ascii_digit));
+        let by_name = || {
+            purpose(replica, id, replica.place(id)?).filter(|_| data.iter().any(u8::is_ascii_digit))
+        };
         (is_small.then(by_name).flatten()).or(replica.pid_file(id).map(|_| Purpose::Lock))
     }
 
@@ -37,7 +39,10 @@ impl Files {
     ) -> Result<(), Refusal> {
         let _alone = lock(&self.translating);
         let mut file = self.as_written(id)?;
-        let (former, start) = (file.clone(), write.offset.unwrap_or(file.bytes.len() as u64));
+        let (former, start) = (
+            file.clone(),
+            write.offset.unwrap_or(file.bytes.len() as u64),
+        );
         let end = start.saturating_add(write.bytes);
         if end <= BYTES_MAX {
             file.bytes.resize(file.bytes.len().max(end as usize), 0);
@@ -57,12 +62,19 @@ impl Files {
     }
 
     /// Translates a file to which a `thread` is about to give the name of a pid file.
-    pub(crate) fn make_pid_file(self: &Arc<Self>, id: NodeId, purpose: Purpose, thread: u32) -> Result<(), Refusal> {
+    pub(crate) fn make_pid_file(
+        self: &Arc<Self>,
+        id: NodeId,
+        purpose: Purpose,
+        thread: u32,
+    ) -> Result<(), Refusal> {
         let _alone = lock(&self.translating);
         let former = self.as_written(id)?;
         let mut file = former.clone();
         self.add_pids(&mut file, purpose, thread);
-        (file != former).then(|| self.store(id, &former, &file, Some(0))).unwrap_or(Ok(()))
+        (file != former)
+            .then(|| self.store(id, &former, &file, Some(0)))
+            .unwrap_or(Ok(()))
     }
 
     /// Returns the symbolic link with this `text` that a `thread` is about to make as a lock.
@@ -79,13 +91,19 @@ impl Files {
 
     /// Gives all pid files the ids of new shadows. Call it when a detached job has a new deputy.
     pub(crate) fn renew_pid_files(self: &Arc<Self>) {
-        let (_alone, ids) = (lock(&self.translating), lock(&self.state).replica.pid_files());
+        let (_alone, ids) = (
+            lock(&self.translating),
+            lock(&self.state).replica.pid_files(),
+        );
         for id in ids {
             let Some(former) = self.as_written(id).ok().filter(|file| !file.is_link) else {
                 continue;
             };
             let mut file = former.clone();
-            let processes = former.pids.iter().filter_map(|(pid, _)| self.identify(*pid));
+            let processes = former
+                .pids
+                .iter()
+                .filter_map(|(pid, _)| self.identify(*pid));
             self.translate(&mut file, processes.collect());
             // A file that cannot be written any more keeps the former ids.
             let _ = (file != former).then(|| self.store(id, &former, &file, Some(0)));
@@ -98,8 +116,14 @@ impl Files {
         }
         let (done, content) = mpsc::channel();
         chunks::read(self, id, 0..BYTES_MAX, move |bytes| _ = done.send(bytes));
-        let bytes = content.recv().unwrap_or(Err(libc::EIO)).map_err(Refusal::Errno)?;
-        Ok(PidFile { bytes, ..PidFile::default() })
+        let bytes = content
+            .recv()
+            .unwrap_or(Err(libc::EIO))
+            .map_err(Refusal::Errno)?;
+        Ok(PidFile {
+            bytes,
+            ..PidFile::default()
+        })
     }
 
     fn identify(&self, pid: i32) -> Option<Identity> {
@@ -110,14 +134,21 @@ impl Files {
     /// Finds further pids in a `file`. Any number may be the id of a process by chance. So that process has to be the
     /// writer, its parent or its child, unless the file's name says that the number is a pid.
     fn add_pids(&self, file: &mut PidFile, purpose: Purpose, thread: u32) {
-        let writer = (self.actors.processes.get()).and_then(|all| all.identify(thread.cast_signed()));
+        let writer =
+            (self.actors.processes.get()).and_then(|all| all.identify(thread.cast_signed()));
         let is_kin = |process: &Identity| {
-            (writer.iter()).any(|writer| [writer.pid, writer.parent].contains(&process.pid) || process.parent == writer.pid)
+            (writer.iter()).any(|writer| {
+                [writer.pid, writer.parent].contains(&process.pid) || process.parent == writer.pid
+            })
         };
         let is_new = |number: i32| file.pids.iter().all(|(pid, _)| *pid != number);
-        let named = file.numbers().enumerate().filter(|(_, (_, number))| is_new(*number));
+        let named = file
+            .numbers()
+            .enumerate()
+            .filter(|(_, (_, number))| is_new(*number));
         let processes = named.filter_map(|(index, (_, number))| {
-            (self.identify(number)).filter(|process| index == 0 && purpose == Purpose::Pid || is_kin(process))
+            (self.identify(number))
+                .filter(|process| index == 0 && purpose == Purpose::Pid || is_kin(process))
         });
         let processes = processes.collect();
         self.translate(file, processes);
@@ -126,7 +157,9 @@ impl Files {
     /// Gives these `processes` in a `file` the ids of their shadows. While home is away they keep their own.
     fn translate(&self, file: &mut PidFile, processes: Vec<Identity>) {
         let pids = Vec::from_iter(processes.iter().map(|process| process.pid));
-        let ids = (!pids.is_empty()).then(|| self.ask_for_shadows(processes)).flatten();
+        let ids = (!pids.is_empty())
+            .then(|| self.ask_for_shadows(processes))
+            .flatten();
         for (index, pid) in pids.into_iter().enumerate() {
             let at_home = ids.as_ref().and_then(|ids| *ids.get(index)?);
             file.pids.retain(|(other, _)| *other != pid);
@@ -135,7 +168,13 @@ impl Files {
     }
 
     /// Makes a `former` pid file this `file`, for a write at an `offset` or at the end.
-    fn store(&self, id: NodeId, former: &PidFile, file: &PidFile, offset: Option<u64>) -> Result<(), Refusal> {
+    fn store(
+        &self,
+        id: NodeId,
+        former: &PidFile,
+        file: &PidFile,
+        offset: Option<u64>,
+    ) -> Result<(), Refusal> {
         let show = |file: &PidFile| {
             let shown = (!file.pids.is_empty()).then(|| file.clone());
             lock(&self.state).replica.set_pid_file(id, shown)
@@ -149,7 +188,8 @@ impl Files {
             is_of_mapping: false,
         };
         show(file);
-        self.write_and_wait(id, write, data).inspect_err(|_| show(former))?;
+        self.write_and_wait(id, write, data)
+            .inspect_err(|_| show(former))?;
         let cut = SetAttr {
             size: Some(file.bytes.len() as u64),
             ..SetAttr::default()

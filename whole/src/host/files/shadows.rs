@@ -25,7 +25,10 @@ impl Files {
             state.returns
         });
         let is_over = |state: &State| {
-            state.shadows.answer.is_some() || state.is_lost || state.replica.is_alone() || state.returns != returns
+            state.shadows.answer.is_some()
+                || state.is_lost
+                || state.replica.is_alone()
+                || state.returns != returns
         };
         let mut state = self.state.wait(&self.acknowledged, is_over);
         state.shadows.is_asking = false;

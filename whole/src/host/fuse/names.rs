@@ -221,7 +221,9 @@ impl Server {
         let place = self.place(parent, name);
         let is_lock = |place: &Place| lock(&files.state).replica.purpose(place, kind).is_some();
         if kind == Kind::Symlink && thread != RUNTIME && place.as_ref().is_ok_and(is_lock) {
-            return self.apart(move |server| server.make_lock_link((thread, place), (mode, target), entry));
+            return self.apart(move |server| {
+                server.make_lock_link((thread, place), (mode, target), entry)
+            });
         }
         self.name(
             (thread, place, kind == Kind::File),
@@ -242,14 +244,22 @@ impl Server {
         let _ = threads::spawn("pid-file", move || serve(&server));
     }
 
-    fn make_lock_link(&self, (thread, place): (u32, Result<Place, Refusal>), (mode, text): (NewMode, Vec<u8>), entry: Entry) {
+    fn make_lock_link(
+        &self,
+        (thread, place): (u32, Result<Place, Refusal>),
+        (mode, text): (NewMode, Vec<u8>),
+        entry: Entry,
+    ) {
         let link = self.files.lock_link(text, thread);
         let make = move |replica: &mut Replica, place: &Place| {
-            let id = (replica.create(place, (Kind::Symlink, mode), &link.at_home(), clock::now()))?.node;
+            let id =
+                (replica.create(place, (Kind::Symlink, mode), &link.at_home(), clock::now()))?.node;
             replica.set_pid_file(id, (!link.pids.is_empty()).then(|| link.clone()));
             replica.stat(id)
         };
-        self.name((thread, place, false), make, |result| entry.answer(result.map(Some), FOREVER));
+        self.name((thread, place, false), make, |result| {
+            entry.answer(result.map(Some), FOREVER)
+        });
     }
 
     /// Lets `serve` give a `file` a further name at `place`. If that makes it a pid file, it is translated first.
@@ -260,8 +270,10 @@ impl Server {
         serve: impl FnOnce(&Server, (u32, Result<Place, Refusal>)) + Send + 'static,
     ) {
         let state = lock(&self.files.state);
-        let written = file(&state.replica).filter(|id| thread != RUNTIME && state.replica.has_spool(*id));
-        let purpose = written.and_then(|id| pid_files::purpose(&state.replica, id, place.as_ref().ok()?));
+        let written =
+            file(&state.replica).filter(|id| thread != RUNTIME && state.replica.has_spool(*id));
+        let purpose =
+            written.and_then(|id| pid_files::purpose(&state.replica, id, place.as_ref().ok()?));
         drop(state);
         match written.zip(purpose) {
             Some((id, purpose)) => self.apart(move |server| {
@@ -283,11 +295,17 @@ impl Server {
         let (id, entry) = (self.node(ino), self.entry(reply));
         self.files.actors.note(request.pid(), || None);
         let to = (request.pid(), self.place(parent, name));
-        self.before_naming(to, |_| Some(id), move |server, (thread, place)| server.name(
-            (thread, place, false),
-            move |replica, place| replica.link(id, place, clock::now()),
-            move |result| entry.answer(result.map(Some), FOREVER),
-        ));
+        self.before_naming(
+            to,
+            |_| Some(id),
+            move |server, (thread, place)| {
+                server.name(
+                    (thread, place, false),
+                    move |replica, place| replica.link(id, place, clock::now()),
+                    move |result| entry.answer(result.map(Some), FOREVER),
+                )
+            },
+        );
     }
 
     pub(super) fn remove(
@@ -331,12 +349,17 @@ impl Server {
             return reply.ok();
         }
         let file = |replica: &Replica| replica.find(self.node(from.0), from.1.as_bytes()).ok()?;
-        let (from, to) = (self.place(from.0, from.1), (request.pid(), self.place(to.0, to.1)));
+        let (from, to) = (
+            self.place(from.0, from.1),
+            (request.pid(), self.place(to.0, to.1)),
+        );
         self.files.actors.note(request.pid(), || None);
-        self.before_naming(to, file, move |server, (thread, place)| server.name(
-            (thread, place, flags == 0),
-            move |replica, to| replica.rename(&from.clone()?, to, flags, clock::now()),
-            |result| answer_empty(reply, result),
-        ));
+        self.before_naming(to, file, move |server, (thread, place)| {
+            server.name(
+                (thread, place, flags == 0),
+                move |replica, to| replica.rename(&from.clone()?, to, flags, clock::now()),
+                |result| answer_empty(reply, result),
+            )
+        });
     }
 }

@@ -40,7 +40,13 @@ impl Server {
         let purpose = (thread != RUNTIME).then(|| self.files.purpose_of_write(id, offset, data));
         if let Some(purpose) = purpose.flatten() {
             let (files, data) = (Arc::clone(&self.files), data.to_vec());
-            let write_it = move || answer_write(reply, write, files.write_pid_file((id, purpose), thread, write, &data));
+            let write_it = move || {
+                answer_write(
+                    reply,
+                    write,
+                    files.write_pid_file((id, purpose), thread, write, &data),
+                )
+            };
             // Without a thread the reply is dropped, which fails the call.
             return drop(threads::spawn("pid-file", write_it));
         }

@@ -10,7 +10,8 @@ use std::path::Path;
 
 /// The extensions of programs that need no right to execute.
 const OF_PROGRAMS: [&str; 17] = [
-    "apk", "beam", "cjs", "class", "dll", "exe", "jar", "js", "ko", "mjs", "node", "py", "pyz", "sh", "so", "war", "wasm",
+    "apk", "beam", "cjs", "class", "dll", "exe", "jar", "js", "ko", "mjs", "node", "py", "pyz",
+    "sh", "so", "war", "wasm",
 ];
 /// The extensions of files that only the next step of a build reads.
 const OF_STEPS: [&str; 12] = [
@@ -32,7 +33,9 @@ fn has_extension(path: &Path, extensions: &[&str]) -> bool {
 /// Whether the name of a file or directory shows that it is no result. Names that begin with a dot are the tools' own.
 pub(super) fn is_intermediate(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default();
-    name.as_encoded_bytes().starts_with(b".") || has_extension(path, &OF_STEPS) || holds_packages(path)
+    name.as_encoded_bytes().starts_with(b".")
+        || has_extension(path, &OF_STEPS)
+        || holds_packages(path)
 }
 
 /// Whether a directory is one of [`PASSED_OVER`].
@@ -44,8 +47,12 @@ pub(super) fn holds_packages(path: &Path) -> bool {
 pub(super) fn is_program(path: &Path, versions: [&Metadata; 2]) -> bool {
     let begins_as_program = || {
         let mut start = [0; 4];
-        File::open(path).and_then(|mut file| file.read_exact(&mut start)).is_ok()
+        File::open(path)
+            .and_then(|mut file| file.read_exact(&mut start))
+            .is_ok()
             && matches!(&start, b"\x7fELF" | [b'#', b'!', ..])
     };
-    versions.iter().any(|meta| meta.mode() & 0o111 != 0) || has_extension(path, &OF_PROGRAMS) || begins_as_program()
+    versions.iter().any(|meta| meta.mode() & 0o111 != 0)
+        || has_extension(path, &OF_PROGRAMS)
+        || begins_as_program()
 }
