@@ -25,9 +25,10 @@ fn the_latest_build_wins_on_either_side() {
         r#"{PROJECT}$W bash -c 'program first target/app'; ls target
         program home target/app; $W true; target/app
         $W bash -c 'program second target/app'; target/app; before=$(stat -c %i.%z target/app); $W true
-        [ $before = $(stat -c %i.%z target/app) ] && echo once
+        [ "$before" = "$(stat -c %i.%z target/app)" ] && echo once
         $W bash -c 'program lost target/app; : > built; sleep 997' 2> /dev/null & await '[ -e built ]'
-        {{ pkill -9 homenode-init; wait; }} 2> /dev/null; target/app; $W -q true; target/app"#
+        {{ pkill -9 homenode-init; wait; }} 2> /dev/null; await '! pgrep homenode-whole > /dev/null'
+        target/app; $W -q true; target/app"#
     ));
     assert_eq!(said, "debug\nhome\nsecond\nonce\nsecond\nlost\n");
 }
@@ -91,7 +92,7 @@ fn a_detached_job_brings_its_results_while_home_is_away() {
         $W -q --there host=host --detach job bash -c 'build() {{ mkdir -p target/debug; program new target/debug/$1; }}
             build trial; : > begun; read < host/go; build app'
         await '[ -e begun ]'; pkill -9 -x homenode-whole; echo > ../host/go; await '! pgrep homenode-runtim > /dev/null'
-        $W -q --attach job; target/debug/app"#
+        $W --attach job 2> /dev/null; target/debug/app"#
     ));
     assert_eq!(said, "new\n");
 }
