@@ -60,11 +60,11 @@ fn a_signal_reaches_the_command_or_its_group_as_it_was_sent() {
     let said = as_natively(
         r#"cat > job <<'END'
 (trap 'echo child $n; exit' USR1; trap 'echo too early' USR2; echo > ready; while :; do sleep 0.05 & wait; done) &
-trap 'echo command; echo > handled' USR2; trap '' USR1
+trap 'echo command; echo > handled' USR2; trap '' USR1; echo > trapped
 while ! wait; do :; done
 END
         set -m; $W bash job 2> /dev/null & set +m
-        await 'test -e ready'; kill -USR2 $!; await 'test -e handled'; kill -USR1 -$!; wait $!; echo $?"#,
+        await 'test -e ready -a -e trapped'; kill -USR2 $!; await 'test -e handled'; kill -USR1 -$!; wait $!; echo $?"#,
     );
     assert_eq!(said, "command\nchild\n0\n");
 }
