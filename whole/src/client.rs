@@ -17,7 +17,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, ensure};
 use protocol::messages::supervisor_setup::Borrowed;
 use sys::limits;
 
@@ -122,7 +122,18 @@ pub enum Ran {
 pub fn run(options: &Options) -> anyhow::Result<Ran> {
     let began = Instant::now();
     let descriptors = limits::get(0, limits::RLIMIT_NOFILE)?;
-    let mut inheritance = Inheritance::take(options, None)?;
+    let stay_for = |error: anyhow::Error, job: Option<&Spec>| {
+        ensure!(options.or_home, error);
+        if !options.is_quiet {
+            eprintln!("mosexec: {error:#}\nmosexec: the command runs here (--or-home)");
+        }
+        limits::set(0, limits::RLIMIT_NOFILE, descriptors)?;
+        stay(job, options.jobs).map(|()| Ran::Not)
+    };
+    let mut inheritance = match Inheritance::take(options, None) {
+        Ok(inheritance) => inheritance,
+        Err(error) => return stay_for(error, None),
+    };
     let stats = options
         .stats
         .as_deref()
@@ -145,24 +156,25 @@ pub fn run(options: &Options) -> anyhow::Result<Ran> {
     let started = (attempts.find_map(Result::transpose))
         .context("the deputy of the container ends again and again: see `mosctl doctor`");
     let mut job = match started.flatten() {
-        Err(error) if options.or_home => {
-            if !options.is_quiet {
-                eprintln!("mosexec: {error:#}\nmosexec: the command runs here (--or-home)");
-            }
-            limits::set(0, limits::RLIMIT_NOFILE, descriptors)?;
-            return stay(inheritance.spec).map(|()| Ran::Not);
-        }
-        started => started?,
+        Ok(job) => job,
+        Err(error) => return stay_for(error, Some(&inheritance.spec)),
     };
     if options.work == Work::Keeper {
         writeln!(std::io::stdout(), "{}", job.container()?)?;
     }
-    inheritance.release()?;
+    if !options.or_home {
+        inheritance.release()?;
+    }
     let starting = began.elapsed();
     report::start(options, &job.started);
     let outcome = match job.follow(&mut inheritance) {
         Some(Reply::Ended(outcome)) => outcome,
-        Some(Reply::Failed(why)) => bail!("--whole on {}: {why}", job.started.host),
+        Some(Reply::Failed(why)) => {
+            let error = anyhow!("--whole on {}: {why}", job.started.host);
+            ensure!(!job.has_arrived, error);
+            drop(job);
+            return stay_for(error, Some(&inheritance.spec));
+        }
         lost => job.die(lost),
     };
     inheritance.take_offsets(&outcome.exit.offsets);
@@ -183,10 +195,14 @@ pub fn run(options: &Options) -> anyhow::Result<Ran> {
     Ok(Ran::There(job.end_as(&outcome)))
 }
 
-/// Prepares this process for executing a `job` itself.
-fn stay(job: Spec) -> anyhow::Result<()> {
-    std::env::set_current_dir(&job.directory).context("return to the working directory")?;
-    if let Some(number) = job.jobs {
+/// Prepares this process for executing the command itself, with the option `-j` of `jobs`. It may have tried to start
+/// it as a `job`.
+fn stay(job: Option<&Spec>, jobs: Option<Option<u32>>) -> anyhow::Result<()> {
+    if let Some(job) = job {
+        sys::signal_sets::block(job.blocked);
+        std::env::set_current_dir(&job.directory).context("return to the working directory")?;
+    }
+    if let Some(number) = job.map_or(jobs, |job| job.jobs) {
         let mut environment = Vec::from_iter(std::env::vars_os());
         add_workers(
             &mut environment,

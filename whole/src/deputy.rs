@@ -199,10 +199,8 @@ pub fn serve() -> anyhow::Result<()> {
     deputy.start("watch", watcher::watch)?;
     deputy.start("twins", network::serve)?;
     deputy.start("tools", tools::serve)?;
-    if deputy.setup.route.way != Way::Embedded {
-        let lanes = runtime.lanes.clone();
-        deputy.start("contact", move |deputy| contact::follow(deputy, &lanes))?;
-    }
+    let lanes = runtime.lanes.clone();
+    deputy.start("contact", move |deputy| contact::follow(deputy, &lanes))?;
     let stop = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?);
     let stopped = Arc::clone(&stop);
     deputy.start("accept", move |deputy| accept(deputy, &listener, &stopped))?;
@@ -309,9 +307,11 @@ impl Deputy {
 
     /// Waits until the container takes jobs. An error says why it never will.
     fn await_ready(&self, runtime: &launch::Runtime) -> Result<(), String> {
+        let since = Instant::now();
         loop {
             let state = self.wait_within(LOOK_EVERY, |state| state.ready.is_some());
             let (lost, is_ready) = (state.lost.clone(), state.ready.is_some());
+            let silence = state.heard.unwrap_or(since).max(since).elapsed();
             drop(state);
             if let Some(why) = lost {
                 return Err(runtime
@@ -323,6 +323,8 @@ impl Deputy {
             } else if let Some(words) = runtime.last_words(Duration::ZERO) {
                 // Its exit may have reset the lanes, which would then wait for new connections.
                 return Err(words.unwrap_or_else(|| "its runtime has ended".to_owned()));
+            } else if silence > launch::START_WITHIN {
+                return Err("its runtime does not answer: see `mosctl doctor`".to_owned());
             }
         }
     }

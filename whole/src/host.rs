@@ -197,6 +197,7 @@ fn serve(
     )?);
     kernel::connect(&files, container.take_root()?, ids)?;
     prefetch::start(&files)?;
+    files::heartbeat::start(&files)?;
     let saver = Arc::new(Saver::new(&files, Shelf::new(setup, welcome.identity)));
     let keeper = Arc::new(Keeper::new(&files, container.pidfd()?));
     let (own, of_keeper, outlives_home) = (Arc::clone(&files), Arc::clone(&keeper), door.is_some());

@@ -48,6 +48,8 @@ struct Unsent {
     ranges: RangeSet<u64>,
     /// Whether anything but appends has happened.
     has_overwrites: bool,
+    /// Whether home has lost the base.
+    lacks_base: bool,
 }
 
 fn clipped(ranges: &RangeSet<u64>, to: &Range<u64>) -> Vec<Range<u64>> {
@@ -187,9 +189,10 @@ impl Content {
         self.unsent.has_overwrites = true;
     }
 
-    /// Has all that differs from home's version sent again.
-    pub(crate) fn resend(&mut self) {
+    /// Has all that differs from home's version sent again, and the rest if home `lacks_base`.
+    pub(crate) fn resend(&mut self, lacks_base: bool) {
         self.unsent = Unsent {
+            lacks_base,
             truncated: Some(self.base_bytes()),
             ranges: self
                 .written
@@ -207,6 +210,17 @@ impl Content {
         let truncate = |size| Step::Change(Change::Truncate { file, size });
         let mut steps = Vec::from_iter(unsent.truncated.map(truncate));
         let mut end = unsent.truncated;
+        if unsent.lacks_base && self.needs_home() {
+            for extent in self.extents(0..self.base_bytes()) {
+                if let Extent::Home(version, range) = extent {
+                    steps.push(Step::Restore {
+                        file,
+                        version,
+                        range,
+                    });
+                }
+            }
+        }
         for range in unsent.ranges.iter() {
             let holes = clipped(&self.punched, range).into_iter();
             steps.extend(holes.map(|range| Step::Change(Change::Punch { file, range })));

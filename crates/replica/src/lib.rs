@@ -17,7 +17,7 @@
 //! | `lock.rs`, `replica/locks.rs` | the locks that home holds for the job |
 //! | `replica/sending.rs`, `replica/updates.rs` | the log's way home, and home's answers |
 //! | `salvage.rs`, `replica/unmade.rs` | changes that home has not made, for a later job |
-//! | `replica/losses.rs` | the files that a failure concerns |
+//! | `replica/losses.rs` | the files and the jobs that a failure concerns |
 //! | `inventory.rs`, `replica/absence.rs` | a replica without home, and what a new deputy gets |
 #![forbid(unsafe_code)]
 
@@ -40,7 +40,7 @@ pub use attr::{Attr, Denied, Kind, Ownership, Seal, Time, Version, Xattrs, is_sh
 pub use content::{CHUNK_BYTES, Extent, SpoolId};
 pub use lock::{Family, Level, Lock};
 pub use log::{Batch, Step};
-pub use messages::{Attempt, Change, Found, Request, Seen, Seq, Update, Verdict};
+pub use messages::{ANYBODY, Attempt, Author, Change, Found, Request, Seen, Seq, Update, Verdict};
 pub use name::{Name, NodeId, Place};
 pub use replica::{Effect, Handover, NewMode, Refusal, Replica, SetAttr, Stat, Unmade, Write};
 pub use volume::{Mount, Rules, Space, Volume};

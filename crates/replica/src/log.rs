@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
+use crate::attr::Version;
 use crate::content::SpoolId;
 use crate::messages::{Attempt, Change, Seen, Seq};
 use crate::name::NodeId;
@@ -29,15 +30,30 @@ pub enum Step {
         range: Range<u64>,
         is_append: bool,
     },
+    /// A [`Change::Write`] whose data are those of a former `version` of home, or else a [`Change::Incomplete`].
+    Restore {
+        file: Seen,
+        version: Version,
+        range: Range<u64>,
+    },
 }
 
 impl Step {
+    /// Returns the file that it changes.
+    pub fn subject(&self) -> Option<NodeId> {
+        match self {
+            Step::Change(Change::Attempt(_, attempt)) => Some(attempt.subject()),
+            Step::Change(change) => change.subject(),
+            Step::Write { file, .. } | Step::Restore { file, .. } => Some(file.node),
+        }
+    }
+
     /// Returns about the bytes that it takes on its way.
     pub fn bytes(&self) -> u64 {
         const CHANGE_BYTES: u64 = 256;
         CHANGE_BYTES
             + match self {
-                Step::Write { range, .. } => range.end - range.start,
+                Step::Write { range, .. } | Step::Restore { range, .. } => range.end - range.start,
                 Step::Change(
                     Change::Xattr {
                         value: Some(bytes), ..

@@ -13,6 +13,10 @@ use crate::volume::{Mount, Volume};
 
 /// The number of an entry of the log. The first is 1.
 pub type Seq = u64;
+/// The job that has made a change.
+pub type Author = u64;
+/// The author of a change that may be for any running job, as that of a daemon.
+pub const ANYBODY: Author = 0;
 
 /// What a replica lacks. Home answers with updates, or with [`Update::Unlisted`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -83,8 +87,9 @@ pub enum Update {
     Applied(Seq),
     /// The attributes that the log has left a file with.
     Settled(NodeId, Attr),
-    /// After a conflict this file has another name and inode, and needs all that the job has written again.
-    Diverted(NodeId),
+    /// After a conflict this file has another name and inode, and needs all that the job has written again. With `true`
+    /// it also needs the rest of the job's version.
+    Diverted(NodeId, bool),
     /// A file that the job has created has this inode number.
     Created(NodeId, u64),
     /// A file that an attempt has created has got this mode.
@@ -93,7 +98,9 @@ pub enum Update {
     Spared(NodeId, Time),
     /// A change of this file in the present batch has failed. The replica keeps the job's version.
     Failed(NodeId),
-    /// The replica gives those versions up. Home's follow.
+    /// Jobs that still run have a part in the failures of these files, so the next withdrawal leaves them out.
+    Retained(Vec<NodeId>),
+    /// The replica gives its versions of failed files up. Home's follow.
     Withdrawn,
     /// The state of a mount.
     Volume(u64, Volume),
@@ -159,7 +166,7 @@ pub enum Verdict {
     Postponed,
 }
 
-/// A change that home is to make.
+/// A change that home is to make. One that `is_exclusive` has told the job that nobody else has got its new name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the arguments of the calls that are named")]
 pub enum Change {
@@ -173,9 +180,14 @@ pub enum Change {
         target: ByteBuf,
         locks: Vec<Lock>,
         joins: bool,
+        is_exclusive: bool,
     },
     /// link(2).
-    Link { place: Place, node: NodeId },
+    Link {
+        place: Place,
+        node: NodeId,
+        is_exclusive: bool,
+    },
     /// unlink(2) or rmdir(2).
     Remove { place: Place, file: Seen },
     /// rename(2), or with `is_exchange` renameat2(2).
@@ -185,6 +197,7 @@ pub enum Change {
         node: NodeId,
         replaced: Option<Seen>,
         is_exchange: bool,
+        is_exclusive: bool,
     },
     /// The job still reads a file whose last name the next change removes. Home keeps it open until [`Change::Release`].
     Keep(NodeId),
@@ -230,6 +243,10 @@ pub enum Change {
     Settle(NodeId),
     /// All that [`Update::Diverted`] has asked for precedes this entry.
     Resent(NodeId),
+    /// The host lacks a part of what [`Update::Diverted`] has asked for.
+    Incomplete(NodeId),
+    /// These jobs have made the further changes of the batch.
+    By(Vec<Author>),
     /// Home answers with [`Update::Attempted`] and this number.
     Attempt(Seq, Attempt),
 }
@@ -237,6 +254,8 @@ pub enum Change {
 impl Attempt {
     /// Returns the change that has its effect, if there is one.
     pub fn change(self) -> Option<Change> {
+        // The job has not been told anything yet.
+        let is_exclusive = false;
         Some(match self {
             Attempt::Create {
                 place,
@@ -254,9 +273,14 @@ impl Attempt {
                     target,
                     locks,
                     joins,
+                    is_exclusive,
                 }
             }
-            Attempt::Link { place, node } => Change::Link { place, node },
+            Attempt::Link { place, node } => Change::Link {
+                place,
+                node,
+                is_exclusive,
+            },
             Attempt::Rename {
                 from,
                 to,
@@ -269,6 +293,7 @@ impl Attempt {
                 node,
                 replaced,
                 is_exchange,
+                is_exclusive,
             },
             Attempt::Mode { node, mode } => Change::Mode { node, mode },
             Attempt::Xattr { node, name, value } => Change::Xattr { node, name, value },
@@ -342,6 +367,8 @@ impl Change {
             | Change::RefreshFile(_)
             | Change::Settle(_)
             | Change::Resent(_)
+            | Change::Incomplete(_)
+            | Change::By(_)
             | Change::Attempt(..) => None,
         }
     }

@@ -4,7 +4,7 @@ use crate::attr::{Attr, Kind, Time, Version};
 use crate::content::Content;
 use crate::directory::Directory;
 use crate::lock::Lock;
-use crate::messages::Seq;
+use crate::messages::{Author, Seq};
 use crate::name::Place;
 
 #[derive(Debug)]
@@ -42,6 +42,10 @@ pub(crate) enum Creation {
 #[derive(Debug, Default)]
 pub(crate) struct Edits {
     pub(crate) creation: Creation,
+    /// Whether its creation has told the job that nobody else has got its name.
+    pub(crate) is_exclusive: bool,
+    /// The jobs that have made its latest changes, each with the entry of its last one.
+    pub(crate) authors: Vec<(Author, Seq)>,
     /// The locks that home takes when it creates the file.
     pub(crate) locks: Vec<Lock>,
     /// Whether a lock waits until home has created the file.

@@ -25,7 +25,7 @@ use crate::attr::{Attr, Kind, Ownership, Time, Version};
 use crate::content::{Extent, SpoolId};
 use crate::directory::Directory;
 use crate::log::{Entry, Log};
-use crate::messages::{Change, Found, Request, Seen, Seq};
+use crate::messages::{Author, Change, Found, Request, Seen, Seq};
 use crate::name::{Name, NodeId, Place};
 use crate::node::Node;
 pub use absence::Handover;
@@ -113,6 +113,12 @@ pub struct Replica {
     /// Files of which home could not make a change, and their changes that have been sent. Nothing of them is dropped.
     failed: HashSet<NodeId>,
     failed_changes: Vec<Change>,
+    /// Those of the files that the next withdrawal leaves out.
+    retained: HashSet<NodeId>,
+    /// The job whose call is being made.
+    author: Option<Author>,
+    /// The directories of the present jobs that home has been asked for first.
+    asked_directories: u32,
     /// The last entry that asks for an update again.
     refresh: Seq,
     /// The last entry that frees a name that is a lock, or is promised.
@@ -148,6 +154,9 @@ impl Replica {
             orphans: HashSet::default(),
             failed: HashSet::default(),
             failed_changes: Vec::new(),
+            retained: HashSet::default(),
+            author: None,
+            asked_directories: 0,
             refresh: 0,
             urgent: 0,
             promised: 0,

@@ -41,6 +41,15 @@ pub fn unheard_for(socket: BorrowedFd<'_>) -> io::Result<Duration> {
     ))
 }
 
+/// Returns the time since data have arrived. Unlike acknowledgements, those need a process at the other end.
+///
+/// # Errors
+/// The kernel's: it is no TCP socket.
+pub fn without_data_for(socket: BorrowedFd<'_>) -> io::Result<Duration> {
+    let info = info::<{ LAST_DATA_MS + 1 }>(socket)?;
+    Ok(Duration::from_millis(info[LAST_DATA_MS].into()))
+}
+
 /// Has a lost segment sent again after 60 ms instead of 200, from Linux 6.15 on. No later segment reveals the loss of a call or a reply.
 /// Acknowledgements are delayed by 40 ms, so a shorter time would take them for losses.
 pub fn retransmit_early(socket: BorrowedFd<'_>) {

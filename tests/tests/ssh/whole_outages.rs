@@ -50,31 +50,73 @@ fn assert_fetched(site: &Site) {
 
 #[test]
 fn a_job_runs_on_in_an_outage_and_its_output_and_files_follow() {
-    for is_tunnelled in [false, true] {
+    outlast_an_outage(false);
+}
+
+#[test]
+fn the_same_holds_through_a_tunnel() {
+    outlast_an_outage(true);
+}
+
+fn outlast_an_outage(is_tunnelled: bool) {
+    let Some(site) = Site::of(1) else { return };
+    if is_tunnelled {
+        site.network.firewall(1, "");
+    }
+    let on_terminal = "python3 -c 'import os, pty, sys; sys.exit(os.waitstatus_to_exitcode(pty.spawn(sys.argv[1:])))'";
+    let job = site.spawn(
+        1,
+        &format!("{on_terminal} {WHOLE} --linger 0 {WORKS} > said"),
+    );
+    site.await_text("said", "begun", 1);
+    site.network.cut(1);
+    finish_there(&site);
+    site.await_text(
+        "said",
+        "h2 is silent: the job runs on there, and mosexec waits up to 15 min",
+        1,
+    );
+    site.network.mend(1);
+    assert_eq!(status_of(job), 0);
+    site.await_text("said", "h2 is back after", 1);
+    site.sh(1, "seq 100000 | cmp - made && grep -q ^100000 said");
+    site.await_nothing_left(&[1, 2]);
+    assert_eq!(site.sh(2, "find /run/user -path '*/unsent/*'"), "");
+}
+
+#[test]
+fn a_host_whose_processes_are_stopped_is_given_up() {
+    for (is_tunnelled, options, signal, status) in [
+        (false, "--host-timeout 9s", "CONT", 137),
+        (true, "", "INT", 130),
+    ] {
         let Some(site) = Site::of(1) else { return };
         if is_tunnelled {
             site.network.firewall(1, "");
         }
-        let on_terminal = "python3 -c 'import os, pty, sys; sys.exit(os.waitstatus_to_exitcode(pty.spawn(sys.argv[1:])))'";
-        let job = site.spawn(
-            1,
-            &format!("{on_terminal} {WHOLE} --linger 0 {WORKS} > said"),
-        );
-        site.await_text("said", "begun", 1);
-        site.network.cut(1);
-        finish_there(&site);
-        site.await_text(
-            "said",
-            "h2 is silent: the job runs on there, and mosexec waits up to 15 min",
-            1,
-        );
-        site.network.mend(1);
-        assert_eq!(status_of(job), 0);
-        site.await_text("said", "h2 is back after", 1);
-        site.sh(1, "seq 100000 | cmp - made && grep -q ^100000 said");
+        let job = start(&site, "said", &format!("{options} {WORKS}"));
+        site.sh(2, "kill -STOP $(pgrep homenode-runtim)");
+        site.sh(1, &format!("kill -{signal} $(cat said.pid)"));
+        assert_eq!(status_of(job), status);
+        site.await_text("said", "h2 is silent", 1);
+        site.sh(2, "kill -CONT $(pgrep homenode-runtim)");
         site.await_nothing_left(&[1, 2]);
-        assert_eq!(site.sh(2, "find /run/user -path '*/unsent/*'"), "");
     }
+}
+
+#[test]
+fn a_command_runs_once_at_home_if_the_link_has_just_died() {
+    let Some(site) = Site::of(1) else { return };
+    let keeps = start(&site, "said", WORKS);
+    site.network.cut(1);
+    site.sh(
+        1,
+        &format!("{WHOLE} -q --or-home sh -c 'grep -c homenode /proc/1/comm >> ran; :'"),
+    );
+    site.network.mend(1);
+    finish_there(&site);
+    assert_eq!(status_of(keeps), 0);
+    assert_eq!(site.sh(1, "mosctl containers --end; cat ran"), "0\n");
 }
 
 #[test]

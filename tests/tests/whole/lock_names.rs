@@ -61,18 +61,18 @@ fn an_open_that_is_not_exclusive_finds_homes_new_lock_file() {
 #[test]
 fn equal_versions_are_no_conflict() {
     let said = output(
-        r#"echo same > source; coproc $W sh -c 'cat source; ls > /dev/null; kill -STOP $$
-            cp source made; cp source draft; mv draft renamed; cp source linked.new; ln linked.new linked
-            rm linked.new; kill -STOP $$'
+        r#"echo same > source; touch renamed; mkdir -p .cache; coproc $W sh -c 'ls . .cache > /dev/null; cat source; kill -STOP $$
+            cat source > made; cp source draft; mv draft renamed; cp source .cache/draft; ln .cache/draft .cache/linked
+            rm .cache/draft; kill -STOP $$'
         job=$!; read -u ${COPROC[0]}; deputy=$(mosctl containers | awk 'NR == 2 { print $2 }')
         await 'shell=$(pgrep -x -r T sh)'; $W sh -c 'cp source warm; mv warm warmer; ln warmer warm; rm warm warmer'
         halt $deputy; kill -CONT $shell
-        await 'test -e /proc/$shell/cwd/linked && pgrep -x -r T sh > /dev/null'
-        for name in made renamed linked; do cp source $name; done
+        await 'test -e /proc/$shell/cwd/.cache/linked && pgrep -x -r T sh > /dev/null'
+        for name in made renamed .cache/linked; do cp source $name; done
         kill -CONT $deputy $shell; await 'kill -CONT $job 2> /dev/null; ! ps $job > /dev/null'; wait $job; echo $?
-        ls"#,
+        ls .cache/linked*; ls"#,
     );
-    assert_eq!(said, "0\nlinked\nmade\nrenamed\nsource\n");
+    assert_eq!(said, "0\n.cache/linked\nmade\nrenamed\nsource\n");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod beside;
 mod confined;
+mod conflicts;
 mod crashes;
 mod detached;
 mod file_systems;
@@ -17,6 +18,7 @@ mod mounts;
 mod network;
 mod scale;
 mod secrets;
+mod silence;
 mod tasks;
 mod terminal;
 mod there;

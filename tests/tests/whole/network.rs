@@ -196,3 +196,22 @@ server = s.create_server("socket", family=s.AF_UNIX); peer = server.accept()[0];
     );
     assert_eq!(said, "2000000\n");
 }
+
+/// Home has all ports that a container tries first, and would share them.
+#[test]
+fn a_free_port_is_one_that_nobody_has() {
+    let said = python(
+        r#"import resource; resource.setrlimit(resource.RLIMIT_NOFILE, resource.getrlimit(resource.RLIMIT_NOFILE)[1:] * 2)
+code = """def shared(kind, port):
+    own = socket(AF_INET, kind); own.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1); own.bind(("127.0.0.1", port)); return own
+"""
+exec(code)
+for kind in SOCK_STREAM, SOCK_DGRAM:
+    taken = [shared(kind, port) for port in range(61000, 65536)]
+    job(code + f"""all = [shared({kind}, 0) for _ in range(20)] + [socket() for _ in range(20) if {kind} == SOCK_STREAM]
+for own in all[20:]: own.listen()
+tell([place(own)[1] for own in all]); hear()""")
+    ports = hear(); print(max(ports) < 61000, {result(bound, "127.0.0.1", kind, port) for port in ports}); tell(); end()"#,
+    );
+    assert_eq!(said, "True {'EADDRINUSE'}\n 0\n".repeat(2));
+}

@@ -77,7 +77,7 @@ pub(super) fn connect(options: &Options, job: &Spec) -> anyhow::Result<Choice> {
                 way: Way::Embedded,
                 home: HOME_NODE.to_string(),
                 cluster: None,
-                timeout_s: None,
+                timeout_s: options.timeout_s,
             };
             on_host(options, job, (&node.to_string(), "embedded"), || {
                 Ok((route, None))
@@ -290,8 +290,12 @@ pub(super) fn ask(deputy: &UnixStream) -> Option<(View, Use)> {
 }
 
 /// Connects to a deputy that sees the files as this process does, or is that of a detached job.
-fn join(name: &str) -> Option<(UnixStream, Use)> {
+fn join(options: &Options, name: &str) -> Option<(UnixStream, Use)> {
     let deputy = requests::connect(name).ok()?;
+    if options.or_home {
+        // Once the job is sent, nobody can prove that it has not begun.
+        local::send(&deputy, &Request::Doubt, &[]).ok()?;
+    }
     let (its, used) = ask(&deputy)?;
     let own = View::own(
         view::open_shared_memory()
@@ -305,7 +309,7 @@ fn join(name: &str) -> Option<(UnixStream, Use)> {
 fn existing(options: &Options, host: &str, way: &str) -> anyhow::Result<Option<(UnixStream, Use)>> {
     Ok(names(options, host, way)?
         .iter()
-        .find_map(|name| join(name)))
+        .find_map(|name| join(options, name)))
 }
 
 /// Starts a deputy with the route that `prepare` returns, unless another job has just done so.
@@ -320,7 +324,7 @@ fn start_or_join(
     let unique = to_hex(&random_bytes()?);
     for name in names(options, host, way)?.iter().chain([&unique]) {
         let listener = match UnixListener::bind_addr(&requests::address(name)?) {
-            Err(error) if error.kind() == ErrorKind::AddrInUse => match join(name) {
+            Err(error) if error.kind() == ErrorKind::AddrInUse => match join(options, name) {
                 Some((deputy, _)) => return Ok(deputy),
                 None => continue,
             },

@@ -40,6 +40,7 @@ pub(super) struct Inheritance {
     /// The first of them that a job does not get exactly as it is.
     pub(super) inexact: Option<i32>,
     terminal: Option<Terminal>,
+    is_released: bool,
 }
 
 /// An inherited file, and all its descriptors.
@@ -150,6 +151,7 @@ impl Inheritance {
             files,
             originals,
             inexact,
+            is_released: false,
             terminal,
         })
     }
@@ -163,6 +165,9 @@ impl Inheritance {
 
     /// Closes those files, so that they end when the job closes them. Only standard error stays, for messages.
     pub(super) fn release(&mut self) -> std::io::Result<()> {
+        if std::mem::replace(&mut self.is_released, true) {
+            return Ok(());
+        }
         self.originals
             .drain(..)
             .map(ManuallyDrop::into_inner)
@@ -181,7 +186,9 @@ impl Inheritance {
     }
 
     /// Moves the files that the job has opened again to where it has left them.
-    pub(super) fn take_offsets(&self, offsets: &[Option<u64>]) {
+    pub(super) fn take_offsets(&mut self, offsets: &[Option<u64>]) {
+        // That leaves only those files, also if it fails.
+        let _ = self.release();
         let before = self.spec.files.iter().filter_map(|file| {
             if let Source::Path { offset, .. } = file.source {
                 Some(offset)

@@ -100,7 +100,6 @@ pub(super) struct Waits {
     host: String,
     pace: Pace,
     since: Option<Instant>,
-    is_draining: bool,
 }
 
 impl Waits {
@@ -114,17 +113,10 @@ impl Waits {
             host: host.to_owned(),
             pace: Pace::default(),
             since: None,
-            is_draining: false,
         }
     }
 
-    /// Whether the command has ended some time ago, and its changes are still under way.
-    pub(super) fn is_draining(&self) -> bool {
-        self.is_draining
-    }
-
-    pub(super) fn show(&mut self, progress: Progress, sent_bytes: u64, has_ended: bool) {
-        self.is_draining = has_ended && progress.unsent_bytes > 0;
+    pub(super) fn show(&mut self, progress: Progress, sent_bytes: u64) {
         let host = &self.host;
         let line = match progress {
             Progress {

@@ -1,7 +1,7 @@
 //! A job that a deputy has taken. mosexec serves its console, and passes its signals on.
 
 use std::fs::File;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
@@ -21,6 +21,8 @@ use crate::shared::{journal, local, threads, untold, view};
 
 /// The signals that end a job whose host is silent.
 const ENDING: [i32; 4] = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM];
+/// How long after such a signal mosexec still waits for a start, or for the changes of a command that has ended.
+const GRACE: Duration = Duration::from_secs(1);
 /// The signals of job control, which leave no trace in a program.
 const PASSING: [i32; 3] = [libc::SIGTSTP, libc::SIGCONT, libc::SIGWINCH];
 
@@ -43,8 +45,20 @@ pub(super) struct Job {
     silent_since: Option<Instant>,
     /// The last of the [`ENDING`] signals, and its time.
     interrupt: Option<(i32, Instant)>,
+    /// The first of those that has come after the command's end.
+    dismissal: Option<(i32, Instant)>,
     /// The deputy's last word.
     last: Option<Reply>,
+}
+
+/// Returns the first reply of a `deputy`. A signal for the job waits for that only briefly: then the signals are
+/// `blocked` as before, so it ends this process, and the deputy starts nothing for a client that has gone.
+fn await_start(deputy: &UnixStream, blocked: u64) -> std::io::Result<(Reply, Vec<OwnedFd>)> {
+    let ending: u64 = ENDING.into_iter().map(sys::signal_sets::of).sum();
+    while threads::poll([Some((deputy.as_fd(), PollFlags::POLLIN))], Some(GRACE))[0].is_empty() {
+        sys::signal_sets::block(sys::signal_sets::block(signals::CAUGHT & !ending | blocked));
+    }
+    local::receive(deputy)
 }
 
 impl Job {
@@ -68,7 +82,7 @@ impl Job {
         // From here on a signal may be meant for a handler of the job.
         let blocked = sys::signal_sets::block(signals::CAUGHT);
         if let Ok((Reply::Started(started), mut journal)) =
-            local::send(&deputy, &request, &files).and_then(|()| local::receive(&deputy))
+            local::send(&deputy, &request, &files).and_then(|()| await_start(&deputy, blocked))
             && let Some(journal) = journal.pop()
         {
             return Ok(Some(Job {
@@ -84,6 +98,7 @@ impl Job {
                 ignored: inheritance.spec.ignored,
                 silent_since: None,
                 interrupt: None,
+                dismissal: None,
                 last: None,
             }));
         }
@@ -103,10 +118,9 @@ impl Job {
     }
 
     /// Serves the job until the deputy has told its end, and all output is shown.
-    /// A task keeps its `inheritance` until it cannot start again.
+    /// Its `inheritance` is released when it cannot start at home any more.
     pub(super) fn follow(&mut self, inheritance: &mut Inheritance) -> Option<Reply> {
         self.terminal = inheritance.take_terminal();
-        let mut has_released = !self.is_task;
         while self.deputy.is_some()
             || self.console.is_some()
             || self.terminal.as_ref().is_some_and(Terminal::is_busy)
@@ -142,8 +156,9 @@ impl Job {
                 Some((self.signals.as_fd(), PollFlags::POLLIN)),
                 terminal,
             ];
+            let patience = self.terminal.as_ref().and_then(Terminal::patience);
             let [deputy, console, _, terminal] =
-                threads::poll(files, self.terminal.as_ref().and_then(Terminal::patience));
+                threads::poll(files, patience.or(self.dismissal.map(|_| GRACE / 4)));
             self.pass_signals_on();
             if !deputy.is_empty() {
                 self.hear_deputy();
@@ -165,7 +180,15 @@ impl Job {
             while let Some(signal) = self.terminal.as_mut().and_then(Terminal::take_stop) {
                 self.stop(signal);
             }
-            has_released = has_released || self.has_arrived && inheritance.release().is_ok();
+            if let Some((signal, _)) = self
+                .dismissal
+                .filter(|(_, at)| at.elapsed() > GRACE && self.deputy.is_some())
+            {
+                untold::say(&["the command has ended, and its changes go on arriving until `mosctl containers` shows no job".to_owned()]);
+                self.signals.die_of(signal);
+            }
+            // After a failure the job's streams end with this process.
+            let _ = self.has_arrived.then(|| inheritance.release());
         }
         self.last.take()
     }
@@ -184,8 +207,7 @@ impl Job {
     fn hear_deputy(&mut self) {
         match self.deputy.as_ref().map(local::receive) {
             Some(Ok((Reply::Progress(progress, sent_bytes), _))) => {
-                self.waits
-                    .show(progress, sent_bytes, self.console.is_none())
+                self.waits.show(progress, sent_bytes)
             }
             Some(Ok((Reply::Silent(silence, wait), _))) => {
                 let since = Instant::now().checked_sub(silence);
@@ -248,19 +270,13 @@ impl Job {
             }
             if ENDING.contains(&signal) && self.ignored & sys::signal_sets::of(signal) == 0 {
                 self.interrupt = Some((signal, Instant::now()));
+                if !self.give_up_if_interrupted() && self.console.is_none() {
+                    self.dismissal = self.dismissal.or(self.interrupt);
+                }
             }
-            let is_given_up = self.give_up_if_interrupted();
             if self.silent_since.is_some() && signal == libc::SIGTSTP {
                 // The host would hear of it too late.
                 self.signals.stop(signal);
-            } else if !is_given_up
-                && self.console.is_none()
-                && self.deputy.is_some()
-                && [libc::SIGINT, libc::SIGQUIT, libc::SIGTERM].contains(&signal)
-                && self.waits.is_draining()
-            {
-                untold::say(&["the command has ended, and its changes go on arriving until `mosctl containers` shows no job".to_owned()]);
-                self.signals.die_of(signal);
             } else if signal != libc::SIGWINCH || self.terminal.is_none() {
                 self.tell(&ToLeader::Signal {
                     signal,
@@ -274,7 +290,8 @@ impl Job {
     /// Returns the signal by which the user has tried to end the job since the host fell silent.
     fn unheard_interrupt(&self) -> Option<i32> {
         let (signal, at) = self.interrupt?;
-        (at >= self.silent_since?).then_some(signal)
+        // The host's last words may have crossed the signal on their way.
+        (at + GRACE >= self.silent_since?).then_some(signal)
     }
 
     fn give_up_if_interrupted(&self) -> bool {

@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use replica::Seq;
@@ -60,10 +60,12 @@ impl Side for HomeSide {
 /// Serves a connection. An error means that the client has gone, or that it is to try another container.
 pub(super) fn serve(deputy: &Arc<Deputy>, socket: UnixStream) -> io::Result<()> {
     socket.set_read_timeout(Some(REQUEST_WITHIN))?;
+    let mut is_doubted = false;
     loop {
         match local::receive(&socket)? {
+            (Request::Doubt, _) => is_doubted = true,
             (Request::View, _) => {
-                check_host(deputy)?;
+                check_host(deputy, is_doubted)?;
                 let mut state = lock(&deputy.state);
                 let used = Use {
                     jobs: state.working_jobs().count() as u32,
@@ -95,26 +97,29 @@ pub(super) fn serve(deputy: &Arc<Deputy>, socket: UnixStream) -> io::Result<()> 
 }
 
 /// Gives an idle container up if its host does not answer, as after a reboot. The job then gets a new one, instead of ending with it.
-fn check_host(deputy: &Deputy) -> io::Result<()> {
+/// If the host `is_doubted`, no earlier answer counts, and the job does not join others that wait for it.
+fn check_host(deputy: &Deputy, is_doubted: bool) -> io::Result<()> {
     let state = lock(&deputy.state);
-    let (is_doubtful, answers) = (
-        state
-            .idle_since
-            .is_some_and(|since| since.elapsed() > TRUSTED_FOR),
+    let is_old = |since: Instant| since.elapsed() > TRUSTED_FOR;
+    let (must_answer, answers) = (
+        is_doubted || state.idle_since.is_some_and(is_old),
         state.listings,
     );
     drop(state);
-    if is_doubtful {
+    let mut is_silent = false;
+    if must_answer {
         deputy.host.send(&ToHost::List);
-        let state = deputy.wait_within(ANSWER_WITHIN, |state| state.listings > answers);
-        let is_silent = state.listings == answers && state.is_idle();
+        let state = deputy.wait_within(ANSWER_WITHIN, |state| {
+            state.listings > answers || state.silence.is_some()
+        });
+        is_silent = state.listings == answers || state.silence.is_some();
+        let is_idle = state.is_idle();
         drop(state);
-        if is_silent {
+        if is_silent && is_idle {
             deputy.lose("it does not answer".to_owned());
         }
     }
-    lock(&deputy.state)
-        .takes_jobs()
+    (lock(&deputy.state).takes_jobs() && !(is_doubted && is_silent))
         .then_some(())
         .ok_or(io::ErrorKind::NotConnected.into())
 }

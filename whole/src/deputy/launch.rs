@@ -27,8 +27,8 @@ use crate::shared::{threads, wire};
 
 /// How long a runtime on this machine may take to save its changes.
 const SAVES_WITHIN: Duration = Duration::from_secs(60);
-/// Longest time that a runtime may take to open a lane.
-const START_WITHIN: Duration = Duration::from_secs(30);
+/// Longest time that a runtime may take to open a lane, or be silent before it is ready.
+pub(super) const START_WITHIN: Duration = Duration::from_secs(30);
 /// How long its last words are waited for.
 pub(super) const WORDS_WITHIN: Duration = Duration::from_secs(2);
 /// The control lane, and that of the log.

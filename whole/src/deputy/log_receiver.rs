@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use protocol::{LaneError, Receiver, Sender};
-use replica::Change;
+use replica::{ANYBODY, Change};
 use sys::thread::lock;
 
 use super::Deputy;
@@ -29,7 +29,7 @@ pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, 
             }
         };
         for Batch {
-            changes,
+            mut changes,
             reached,
             actors,
         } in batches
@@ -44,9 +44,23 @@ pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, 
                     .entry(id)
                     .and_modify(|job| job.has_arrived = true);
             }
+            for change in &mut changes {
+                if let Change::By(authors) = change
+                    && authors
+                        .iter()
+                        .any(|job| *job == ANYBODY || *job > state.last_job)
+                {
+                    *authors = state
+                        .unfinished_jobs()
+                        .into_iter()
+                        .chain([ANYBODY])
+                        .collect();
+                }
+            }
             drop(state);
             deputy.host.drain_to(4 * QUEUED_BYTES_MAX);
-            let synced = changes.first().and_then(Change::synced).map(|id| {
+            let first = changes.iter().find(|it| !matches!(it, Change::By(_)));
+            let synced = first.and_then(Change::synced).map(|id| {
                 let file = deputy.with_mirror(|mirror| mirror.open_to_sync(id))?;
                 file.map_or(Ok(()), rustix::fs::fsync)
             });
@@ -66,13 +80,13 @@ pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, 
             });
             drop(batch);
             if let Some(why) = broken {
-                lock(&deputy.state).add_problems(&problems);
+                lock(&deputy.state).blame(&problems);
                 return deputy.lose(why);
             }
             deputy.twins.advance(deputy, reached);
             deputy.change(|state| {
                 state.applied = state.applied.max(reached);
-                state.add_problems(&problems);
+                state.blame(&problems);
             });
             // Only now, because the container may end at once.
             deputy.host.send(&ToHost::Acknowledged(reached));

@@ -7,7 +7,7 @@ use confine::hints::Denial;
 use protocol::Receiver;
 use sys::thread::lock;
 
-use super::{Deputy, answers, fifos, network};
+use super::{Deputy, Job, answers, fifos, network};
 use crate::deputy::mirror::Mirror;
 use crate::shared::requests::Started;
 use crate::shared::sockets::Endpoint;
@@ -120,7 +120,13 @@ impl Deputy {
                          it tries again while the container lasts, so make room there"
                     )
                 };
-                state.add_problems(failure.map(line).as_slice());
+                // Finished jobs wait for this message, and a fetch saves, too.
+                let is_saving = |job: &Job| job.is_finished || job.work.is_about_saved();
+                let jobs = state.jobs.iter().filter(|(_, job)| is_saving(job));
+                state.blame(&[(
+                    jobs.map(|(id, _)| *id).collect(),
+                    Vec::from_iter(failure.map(line)),
+                )]);
                 summaries.truncate(crate::shared::untold::NAMED_MAX);
                 (state.saved, state.savings) = (summaries, state.savings + 1);
             }),

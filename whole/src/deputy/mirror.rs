@@ -47,6 +47,7 @@ use rustix::io::{Errno, Result};
 use crate::shared::by_proc;
 use crate::shared::journal::Journal;
 use crate::shared::view::OWN_DIRECTORIES;
+pub(crate) use failures::Authors;
 pub(crate) use reads::Fetched;
 use status::{Identity, Rights, Stamp, Status};
 
@@ -189,6 +190,7 @@ impl Mirror {
             is_durable: false,
             updates: Vec::new(),
         };
+        mirror.conflicts.forget_authors();
         let id = mirror.add(None, &status);
         let found = mirror.describe(id, &status)?;
         Ok((mirror, found))
@@ -253,7 +255,7 @@ impl Mirror {
                 ));
             }
         }
-        let failures = self.conflicts.len();
+        let failures = self.conflicts.len() + self.failures.len();
         (failures > FAILURES_MAX).then(|| format!("home could not make {failures} of its changes"))
     }
 

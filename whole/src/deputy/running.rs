@@ -14,7 +14,6 @@ use node::api::job::shown;
 use sys::thread::lock;
 
 use super::{Deputy, Job, State};
-use crate::deputy::mirror::Mirror;
 use crate::shared::job::Work;
 use crate::shared::requests::{Outcome, Reply};
 use crate::shared::stream::Stream;
@@ -100,16 +99,13 @@ impl<'a> Running<'a> {
             if is_ready(&state) || state.lost.is_some() {
                 return is_ready(&state).then_some(state);
             }
-            let (progress, silence, is_alone) =
-                (state.progress, state.silence, state.jobs.len() == 1);
+            let (progress, silence) = (state.progress, state.silence);
             let (approval, is_expendable) = (state.approval.clone(), state.is_expendable());
             drop(state);
-            if self.work == Work::Task {
-                self.tell_arrival(|job| job.has_arrived || job.has_closed);
-                if silence.is_some() && is_expendable {
-                    deputy.lose("it is silent".to_owned());
-                    return None;
-                }
+            self.tell_arrival(|job| job.has_arrived || job.has_closed);
+            if self.work == Work::Task && silence.is_some() && is_expendable {
+                deputy.lose("it is silent".to_owned());
+                return None;
             }
             if let Some(line) = approval.filter(|line| self.approval.as_ref() != Some(line)) {
                 self.approval = Some(line.clone());
@@ -122,7 +118,8 @@ impl<'a> Running<'a> {
                 (false, Some((since, wait))) => self.tell(&Reply::Silent(since.elapsed(), wait)),
                 (true, Some(_)) if self.is_given_up() => {
                     // That frees the job's locks at home.
-                    is_alone.then(|| {
+                    let is_last = lock(&deputy.state).finish(self.id).is_empty();
+                    is_last.then(|| {
                         deputy.lose("it was silent when mosexec was told to end".to_owned())
                     });
                     return None;
@@ -141,11 +138,14 @@ impl<'a> Running<'a> {
         }
     }
 
-    /// Tells the client of a task once that it `has_arrived`. Otherwise it may start again if the host is lost.
+    /// Tells the client once that its job `has_arrived`. Otherwise a task may start again if the host is lost.
     fn tell_arrival(&mut self, has_arrived: impl Fn(&Job) -> bool) {
+        if !matches!(self.work, Work::Task | Work::Command) {
+            return;
+        }
         let mut state = lock(&self.deputy.state);
         let is_bound = self.knows_arrival || state.jobs.get(&self.id).is_none_or(has_arrived);
-        state.has_restarts |= !is_bound && state.lost.is_some();
+        state.has_restarts |= self.work == Work::Task && !is_bound && state.lost.is_some();
         drop(state);
         if is_bound && !std::mem::replace(&mut self.knows_arrival, true) {
             self.tell(&Reply::Arrived);
@@ -182,7 +182,7 @@ impl<'a> Running<'a> {
             Reply::Lost(lines) => _ = lines.splice(..0, self.words_of_queue()),
             _ => {}
         }
-        if self.work == Work::Task && !matches!(reply, Reply::Lost(_)) {
+        if !matches!(reply, Reply::Lost(_)) {
             self.tell_arrival(|job| job.has_arrived);
         }
         if self.knows_silence && !matches!(reply, Reply::Lost(_)) {
@@ -217,9 +217,10 @@ impl<'a> Running<'a> {
         let host = &deputy.setup.host;
         // Files that are made here afterwards have to be newer than the job's.
         let clocks = clock::await_time(ClockId::CLOCK_REALTIME_COARSE, ending.now);
-        let is_alone = self.wait(|state| state.applied >= ending.after)?.jobs.len() == 1;
+        drop(self.wait(|state| state.applied >= ending.after)?);
         let mirror = lock(&deputy.mirror);
-        let (has_unmade, hints) = (mirror.has_unmade(), mirror.hints(directory));
+        let (has_unmade, hints) = (mirror.has_unmade(self.id), mirror.hints(directory));
+        let has_setbacks = mirror.has_setbacks();
         let mut incomplete = Vec::from_iter(
             ending
                 .incomplete
@@ -229,24 +230,23 @@ impl<'a> Running<'a> {
         );
         incomplete.sort();
         drop(mirror);
-        if has_unmade && is_alone {
-            let savings = lock(&deputy.state).savings;
-            let withdraw = |mirror: &mut Mirror| {
-                let has_unmade = mirror.has_unmade();
-                mirror.withdraw_failures();
-                has_unmade
-            };
-            if deputy.between_batches(withdraw) {
-                // A container that ends saves them, too.
-                drop(self.wait(|state| state.savings > savings));
-            }
+        lock(&deputy.state).finish(self.id);
+        let savings = lock(&deputy.state).savings;
+        let is_withdrawn = has_setbacks
+            && deputy.between_batches(|mirror| {
+                let running = lock(&deputy.state).unfinished_jobs();
+                mirror.withdraw_failures(&running)
+            });
+        if is_withdrawn {
+            // A container that ends saves them, too.
+            drop(self.wait(|state| state.savings > savings));
         }
         let mut problems =
             std::mem::take(&mut lock(&deputy.state).jobs.get_mut(&self.id)?.problems);
         let draining = ended.elapsed();
         if has_unmade
             && !problems.is_empty()
-            && (!is_alone || !lock(&deputy.state).saved.is_empty())
+            && (!is_withdrawn || !lock(&deputy.state).saved.is_empty())
         {
             problems.push(format!(
                 "these changes are not lost: {}",

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
 use protocol::contact::REPORTED_AFTER;
-use replica::Seq;
+use replica::{ANYBODY, Seq};
 
 use super::fifos;
+use super::mirror::Authors;
 use crate::shared::detached::Record;
 use crate::shared::job::Work;
 use crate::shared::requests::Started;
@@ -99,6 +100,8 @@ pub(super) struct Job {
     pub(super) has_arrived: bool,
     /// Whether it has closed one of its streams.
     pub(super) has_closed: bool,
+    /// Whether it waits for none of its changes any more: home has applied them, or the user has given it up.
+    pub(super) is_finished: bool,
     pub(super) ending: Option<Result<Ending, String>>,
     pub(super) problems: Vec<String>,
 }
@@ -110,6 +113,7 @@ impl Job {
             stand_in,
             has_arrived: false,
             has_closed: false,
+            is_finished: false,
             ending: None,
             problems: Vec::new(),
         }
@@ -122,6 +126,21 @@ impl State {
         self.jobs
             .values_mut()
             .filter(|job| job.work != Work::Keeper)
+    }
+
+    /// Returns the jobs that are not [finished](Job::is_finished).
+    pub(super) fn unfinished_jobs(&self) -> Authors {
+        let jobs = self
+            .jobs
+            .iter()
+            .filter(|(_, job)| !job.is_finished && job.work != Work::Keeper);
+        jobs.map(|(id, _)| *id).collect()
+    }
+
+    /// Marks a job as finished. Returns those that are not.
+    pub(super) fn finish(&mut self, id: JobId) -> Authors {
+        self.jobs.entry(id).and_modify(|job| job.is_finished = true);
+        self.unfinished_jobs()
     }
 
     /// Records that some process of the container has acted on home.
@@ -137,6 +156,8 @@ impl State {
         {
             match flow {
                 Flow::Data { is_peeked, .. } => job.has_arrived |= !is_peeked,
+                // Nobody has read the input.
+                Flow::Credit(0) => {}
                 Flow::Credit(_)
                 | Flow::End {
                     how: Closing::Shutdown,
@@ -181,6 +202,20 @@ impl State {
         }
         self.working_jobs()
             .for_each(|job| add_some(&mut job.problems, problems));
+    }
+
+    /// Has each of these `problems` told by its authors, or by the next job if all of those have ended.
+    pub(super) fn blame(&mut self, problems: &[(Authors, Vec<String>)]) {
+        for (authors, lines) in problems {
+            if self.record.is_some() || authors.contains(&ANYBODY) {
+                self.add_problems(lines);
+            } else if authors.iter().any(|id| self.jobs.contains_key(id)) {
+                let jobs = self.jobs.iter_mut().filter(|(id, _)| authors.contains(id));
+                jobs.for_each(|(_, job)| add_some(&mut job.problems, lines));
+            } else {
+                self.leave_untold(lines);
+            }
+        }
     }
 
     pub(super) fn leave_untold(&mut self, problems: &[String]) {

@@ -60,8 +60,13 @@ fn change(random: &mut SmallRng, outside: &[u8]) -> Change {
                 .into(),
             locks: Vec::from_iter(flag.then_some(lock)),
             joins: random.random_bool(0.5),
+            is_exclusive: random.random_bool(0.5),
         },
-        3 => Change::Link { place, node },
+        3 => Change::Link {
+            place,
+            node,
+            is_exclusive: flag,
+        },
         4 => Change::Remove { place, file },
         5 | 6 => Change::Rename {
             from: place,
@@ -69,6 +74,7 @@ fn change(random: &mut SmallRng, outside: &[u8]) -> Change {
             node,
             replaced: Some(seen(other, u32::MAX)),
             is_exchange: flag,
+            is_exclusive: false,
         },
         7 => pick(
             random,
@@ -80,6 +86,7 @@ fn change(random: &mut SmallRng, outside: &[u8]) -> Change {
                 Change::RefreshFile,
                 Change::Settle,
                 Change::Resent,
+                Change::Incomplete,
             ],
         )(node),
         8 => Change::Truncate { file, size: number },

@@ -69,7 +69,12 @@ impl Pair {
     fn at_home<T>(&mut self, act: impl FnOnce(&mut Mirror) -> T) -> T {
         let result = act(&mut self.mirror);
         self.to_host.extend(self.mirror.finish());
-        self.problems.extend(self.mirror.take_problems());
+        (self.problems).extend(
+            self.mirror
+                .take_problems()
+                .into_iter()
+                .flat_map(|(_, lines)| lines),
+        );
         result
     }
 
@@ -94,6 +99,7 @@ impl Pair {
         let batch = self.replica.take(until, bytes_max, |_, _| is_open);
         let change = |step| match step {
             Step::Change(change) => change,
+            Step::Restore { file, .. } => Change::Incomplete(file.node),
             Step::Write {
                 file,
                 spool,
@@ -336,7 +342,14 @@ impl Pair {
         let stat = self.serve(|replica| {
             replica.create(
                 &place,
-                (kind, NewMode { mode, umask: 0 }),
+                (
+                    kind,
+                    NewMode {
+                        mode,
+                        umask: 0,
+                        is_exclusive: kind != Kind::File,
+                    },
+                ),
                 target.as_bytes(),
                 clock::now(),
             )
@@ -422,6 +435,7 @@ impl Pair {
                     offset: *offset,
                     bytes: data.0.len() as u64,
                     is_of_mapping: false,
+                    author: replica::ANYBODY,
                 };
                 let (spool, start) =
                     self.serve(|replica| replica.begin_write(id, write, clock::now()))?;

@@ -6,6 +6,7 @@ mod actors;
 mod barriers;
 pub(super) mod checks;
 pub(super) mod chunks;
+pub(super) mod heartbeat;
 pub(super) mod log_sender;
 pub(super) mod mappings;
 pub(super) mod opens;

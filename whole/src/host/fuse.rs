@@ -17,10 +17,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig,
-    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request,
-    StatxAttr, StatxMask, TimeOrNow, WriteFlags,
+    BsdFileFlags, Errno, FileHandle, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags, Owner,
+    RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
+    ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, StatxAttr, StatxMask,
+    TimeOrNow, WriteFlags,
 };
 use replica::{Kind, Name, NewMode, NodeId, Place, Refusal, Replica, SetAttr, Stat, Time};
 use sys::process::Ids;
@@ -30,6 +30,7 @@ use super::files::{Files, chunks, stale};
 use crate::shared::clock;
 use attributes::{answer_attr, attributes, file_type, of_entry, system_time, time};
 use inodes::Inodes;
+use names::Made;
 
 const FOREVER: Duration = Duration::from_secs(1 << 30);
 /// Most reads ahead and writes of mapped pages that are under way.
@@ -58,8 +59,9 @@ pub(super) struct Server {
     repeated: Arc<Mutex<Option<(u32, Place)>>>,
 }
 
-fn new_mode(mode: u32, umask: u32) -> NewMode {
+fn new_mode(mode: u32, umask: u32, is_exclusive: bool) -> NewMode {
     NewMode {
+        is_exclusive,
         mode: mode as u16 & 0o7777,
         umask: umask as u16,
     }
@@ -131,10 +133,10 @@ impl Server {
         reply: ReplyEmpty,
         mut call: impl FnMut(&mut Replica, Time) -> Result<(), Refusal> + Send + 'static,
     ) {
-        self.files.actors.note(request.pid(), file);
+        let author = self.files.actors.note(request.pid(), file);
         self.files.make_room(0);
         self.files.serve(
-            move |replica| call(replica, clock::now()),
+            move |replica| replica.by(author, |replica| call(replica, clock::now())),
             |result| answer_empty(reply, result),
         );
     }
@@ -245,7 +247,7 @@ impl fuser::Filesystem for Server {
         {
             return self.attr(reply, move |replica| replica.examine(id));
         }
-        self.files.actors.note(request.pid(), || Some(id));
+        let author = self.files.actors.note(request.pid(), || Some(id));
         self.files.make_room(0);
         self.attr(reply, move |replica| {
             let now = clock::now();
@@ -263,7 +265,7 @@ impl fuser::Filesystem for Server {
             if drops_privileges {
                 replica.drop_privileges(id, now)?;
             }
-            replica.set_attr(id, set, now)
+            replica.by(author, |replica| replica.set_attr(id, set, now))
         });
     }
 
@@ -294,8 +296,8 @@ impl fuser::Filesystem for Server {
         self.make(
             request,
             (parent, name),
-            (kind, new_mode(mode, umask), Vec::new()),
-            reply,
+            (kind, new_mode(mode, umask, true), Vec::new()),
+            Made::Entry(reply),
         );
     }
 
@@ -309,11 +311,17 @@ impl fuser::Filesystem for Server {
         _: Owner,
         reply: ReplyEntry,
     ) {
+        let processes = self.files.actors.processes.get();
+        let is_exclusive = !processes.is_some_and(|all| all.makes_parents(request.pid()));
         self.make(
             request,
             (parent, name),
-            (Kind::Directory, new_mode(mode, umask), Vec::new()),
-            reply,
+            (
+                Kind::Directory,
+                new_mode(mode, umask, is_exclusive),
+                Vec::new(),
+            ),
+            Made::Entry(reply),
         );
     }
 
@@ -331,27 +339,33 @@ impl fuser::Filesystem for Server {
             (parent, name),
             (
                 Kind::Symlink,
-                new_mode(0o777, 0),
+                new_mode(0o777, 0, true),
                 target.as_os_str().as_bytes().to_vec(),
             ),
-            reply,
+            Made::Entry(reply),
         );
     }
 
-    /// From now on the kernel sends mknod instead.
+    /// Unlike mknod, this request shows `O_EXCL`.
     fn create(
         &self,
-        _: &Request,
-        _: INodeNo,
-        _: &OsStr,
-        _: u32,
-        _: u32,
-        _: i32,
+        request: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        flags: i32,
         _: bool,
         _: Owner,
         reply: ReplyCreate,
     ) {
-        reply.error(Errno::ENOSYS);
+        let mode = new_mode(mode, umask, flags & libc::O_EXCL != 0);
+        self.make(
+            request,
+            (parent, name),
+            (Kind::File, mode, Vec::new()),
+            Made::Open(reply),
+        );
     }
 
     fn tmpfile(
@@ -366,20 +380,17 @@ impl fuser::Filesystem for Server {
         reply: ReplyCreate,
     ) {
         match self.at_once(|replica| {
-            replica.create_unnamed(self.node(parent), new_mode(mode, umask), clock::now())
+            replica.create_unnamed(
+                self.node(parent),
+                new_mode(mode, umask, false),
+                clock::now(),
+            )
         }) {
             Ok(stat) => {
                 // The kernel removes one link from it.
                 let (attr, _) = of_entry(&Stat { nlink: 1, ..stat }, self.ids);
                 self.inodes.refer(attr.ino);
-                reply.created_with_ttls(
-                    &Duration::ZERO,
-                    &FOREVER,
-                    &attr,
-                    Generation(0),
-                    FileHandle(0),
-                    FopenFlags::FOPEN_KEEP_CACHE,
-                );
+                Made::Open(reply).send(&attr, Duration::ZERO, FOREVER);
             }
             Err(refusal) => reply.error(errno(refusal)),
         }
@@ -465,10 +476,13 @@ impl fuser::Filesystem for Server {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        self.files
-            .actors
-            .note(request.pid(), || Some(self.node(ino)));
-        self.take_write(self.node(ino), offset, data, (how, flags), reply);
+        self.take_write(
+            (request.pid(), self.node(ino)),
+            offset,
+            data,
+            (how, flags),
+            reply,
+        );
     }
 
     fn fallocate(

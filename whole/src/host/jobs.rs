@@ -168,6 +168,7 @@ impl Jobs {
                         false => self.start(job, *spec, now),
                     };
                     if let Err(error) = started {
+                        self.files.actors.end(job);
                         self.files
                             .home
                             .send(&ToHome::Ended(job, Err(format!("{error:#}"))));
@@ -294,8 +295,9 @@ impl Jobs {
         let services = Arc::clone(&self.services);
         // Without the thread the memory stays in use, and the changes are saved only at the container's end.
         let _ = threads::spawn("idle", move || {
-            services.files.chunks.flush();
             services.saver.secure(after);
+            // Only now: a conflict copy may need chunks that are only in memory.
+            services.files.chunks.flush();
         });
     }
 

@@ -112,18 +112,37 @@ impl Processes {
         rustix::fs::statat(&self.proc, pid.to_string(), AtFlags::empty()).is_ok()
     }
 
-    /// Returns the session of a thread, which may be waiting for the replica.
-    pub(super) fn session(&self, thread: u32) -> Option<i32> {
+    /// Returns the session and the parent of a thread, which may be waiting for the replica.
+    pub(super) fn session(&self, thread: u32) -> Option<(i32, u32)> {
         let status = proc_text::read(format!(
             "/proc/self/fd/{}/{thread}/status",
             self.proc.as_raw_fd()
         ))
         .ok()?;
-        proc_text::status_field(&status, "NSsid:")?
-            .split_whitespace()
-            .next()?
-            .parse()
-            .ok()
+        let first = |name| {
+            proc_text::status_field(&status, name)?
+                .split_whitespace()
+                .next()
+        };
+        Some((
+            first("NSsid:")?.parse().ok()?,
+            first("PPid:")?.parse().ok()?,
+        ))
+    }
+
+    /// Whether a thread is of `mkdir -p`. That is content with a directory that exists.
+    pub(super) fn makes_parents(&self, thread: u32) -> bool {
+        let own = self.proc.as_raw_fd();
+        let read = |file| {
+            proc_text::bytes(format!("/proc/self/fd/{own}/{thread}/{file}")).unwrap_or_default()
+        };
+        let is_option = |word: &[u8]| match word {
+            [b'-', b'-', ..] => word == b"--parents",
+            [b'-', letters @ ..] => letters.contains(&b'p'),
+            _ => false,
+        };
+        // The name first: reading the arguments of a process with several threads can wait for the replica.
+        read("comm") == b"mkdir\n" && read("cmdline").split(|byte| *byte == 0).any(is_option)
     }
 
     /// Returns the directories of one process `group`, or of all.

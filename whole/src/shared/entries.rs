@@ -12,10 +12,15 @@ const STEM_BYTES_MAX: usize = 160;
 
 /// Returns the names to try for the version of file `name` that a job on `host` has made.
 pub(crate) fn conflict_names(name: &[u8], host: &str) -> impl Iterator<Item = Name> {
+    names_beside(name, "conflict", host)
+}
+
+/// The same with another `word` in them.
+pub(crate) fn names_beside(name: &[u8], word: &str, host: &str) -> impl Iterator<Item = Name> {
     let stem = &name[..name.len().min(STEM_BYTES_MAX)];
     let host = host.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
     (1..=NAMES_MAX).filter_map(move |number| {
-        let suffix = format!(".conflict-{host:.64}-{number}");
+        let suffix = format!(".{word}-{host:.64}-{number}");
         Name::new(&[stem, suffix.as_bytes()].concat())
     })
 }

@@ -35,6 +35,8 @@ pub(crate) enum Request {
         linger: Option<Duration>,
         jobs_max: u32,
     },
+    /// Has the next [`View`](Self::View) answered only if the host answers, too.
+    Doubt,
 }
 
 /// How busy a container is.
@@ -61,10 +63,10 @@ pub(crate) enum Reply {
     Approval(String),
     /// It is heard again.
     Back,
-    /// Something of a task has reached home, so it cannot start again.
+    /// Something of the job has reached home, so it cannot start again.
     Arrived,
     Ended(Box<Outcome>),
-    /// The command could not be started.
+    /// The command has not begun, and never will.
     Failed(String),
     /// The job has ended with its host. A line for each thing that the user has to know.
     Lost(Vec<String>),

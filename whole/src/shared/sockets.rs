@@ -68,6 +68,8 @@ pub struct Binding {
     pub reuses_address: bool,
     pub reuses_port: bool,
     pub is_v6_only: bool,
+    /// Whether the job has asked for any free port. Then no other socket may have this one, whatever the options allow.
+    pub is_unnamed: bool,
 }
 
 /// What a container tells home, beyond its [questions](crate::shared::wire::Question).

@@ -22,7 +22,7 @@ pub use crate::shared::saved::Summary;
 pub use crate::shared::sockets::{Binding, Endpoint, Kind, News, Notice, Twin};
 
 /// Changes with any of these messages.
-pub const VERSION: u16 = 10;
+pub const VERSION: u16 = 11;
 /// The numbers in the first frame of each lane.
 pub const CONTROL_LANE: u64 = 1;
 pub const LOG_LANE: u64 = 2;
@@ -174,7 +174,7 @@ pub enum ToHost {
         began: u64,
         signal: i32,
     },
-    /// Answers [`ToHome::Ping`].
+    /// Answers [`ToHome::Ping`]. Home also sends it while it waits for the host, whose heartbeat then goes on.
     Pong,
     /// Asks for a sign of life.
     Ping,
@@ -260,7 +260,7 @@ pub enum ToHome {
     /// The directories that it has made for `--there`.
     Made(Vec<String>),
     Ping,
-    /// Answers [`ToHost::Ping`].
+    /// Answers [`ToHost::Ping`], and is the host's heartbeat.
     Pong,
     Handover(Handover),
     /// The detached job has ended with this status of waitpid(2).

@@ -44,9 +44,11 @@ impl Replica {
         let node = self.node_mut(attempt.subject())?;
         node.changed = seq;
         let change = attempt.clone().change();
-        let places = change.iter().flat_map(Change::places);
-        self.pending_names
-            .extend(places.map(|place| (place.clone(), seq)));
+        self.note_author(attempt.subject());
+        for place in change.iter().flat_map(Change::places) {
+            self.note_author(place.dir);
+            self.pending_names.insert(place.clone(), seq);
+        }
         self.log
             .push(Entry::Change(Change::Attempt(seq, attempt.clone())));
         self.attempts.open.insert(seq, (attempt, now));
@@ -139,7 +141,7 @@ impl Replica {
                 to,
                 is_exchange,
                 ..
-            } => self.move_name((from, to), *is_exchange, at_home, now),
+            } => self.move_name((from, to), (*is_exchange, false), at_home, now),
             Attempt::Open(file) => self.note_opened(file.node),
             Attempt::Allocate {
                 file,

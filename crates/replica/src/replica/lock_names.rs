@@ -20,9 +20,19 @@ const BEGINNINGS: [&str; 2] = ["lck..", ".#"];
 /// For so long after home has changed a directory any name in it may be a lock. The clocks may differ by two seconds.
 const CONTESTED_SECONDS: u64 = 3;
 
-fn looks_like_lock(name: &[u8]) -> bool {
+/// So many of a job's directories wait for home, if no more than so many entries of the log are ahead of them.
+const ASKED_DIRECTORIES_MAX: u32 = 4;
+const ENTRIES_AHEAD_MAX: u64 = 16;
+/// The directories of a git repository that any command makes where they are missing.
+const STORES_OF_GIT: [&[u8]; 3] = [b"objects", b"refs", b"logs"];
+
+fn last_word(name: &[u8]) -> &[u8] {
     let mut words = name.rsplit(|byte| !byte.is_ascii_alphabetic());
-    let last = words.find(|word| !word.is_empty()).unwrap_or_default();
+    words.find(|word| !word.is_empty()).unwrap_or_default()
+}
+
+fn looks_like_lock(name: &[u8]) -> bool {
+    let last = last_word(name);
     let begins = |start: &str| {
         name.get(..start.len())
             .is_some_and(|it| it.eq_ignore_ascii_case(start.as_bytes()))
@@ -40,6 +50,36 @@ impl Replica {
         changed.is_some_and(|at| now.seconds.abs_diff(at.seconds) <= CONTESTED_SECONDS)
             || looks_like_lock(place.name.as_bytes())
                 && (changed.is_some() || !self.is_scratch(place.dir))
+    }
+
+    /// Whether a name belongs to a cache. Whoever makes it there is content with an equal file of somebody else.
+    pub(super) fn is_in_cache(&self, place: &Place) -> bool {
+        let has = |dir, name: &[u8]| {
+            matches!(
+                self.directory(dir).map(|it| it.get(name)),
+                Ok(Some(Some(_)))
+            )
+        };
+        std::iter::once(place)
+            .chain(self.places_upwards(place.dir))
+            .any(|Place { dir, name }| {
+                let name = name.as_bytes();
+                matches!(name.first(), Some(b'.' | b'_')) && last_word(name).ends_with(b"cache")
+                    || STORES_OF_GIT.contains(&name) && has(*dir, b"HEAD")
+                    || has(*dir, b"CACHEDIR.TAG")
+            })
+    }
+
+    /// Whether home is asked first for the new file `id`. mkdir(2) does not tell whether its caller would accept
+    /// another's directory, and jobs that start together make the same ones. The names of mkdtemp(3) are random.
+    pub(super) fn asks_for_directory(&mut self, place: &Place, id: NodeId) -> bool {
+        let asks = self.asked_directories < ASKED_DIRECTORIES_MAX
+            && self.log.head <= self.log.applied + ENTRIES_AHEAD_MAX
+            && self.directory(id).is_ok()
+            && !self.is_scratch(id)
+            && !self.is_scratch(place.dir);
+        self.asked_directories += u32::from(asks);
+        asks
     }
 
     /// Call it when a file has lost a name. If that is a lock, somebody at home may be waiting for it.

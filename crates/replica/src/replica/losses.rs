@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::{Replica, SetAttr};
 use crate::attr::{Kind, Time};
 use crate::log::Entry;
-use crate::messages::Seq;
+use crate::messages::{ANYBODY, Author, Seq};
 use crate::name::{NodeId, Place};
 
 impl Replica {
@@ -28,6 +28,33 @@ impl Replica {
             let Entry::Data(id) = entry else { return None };
             (self.attr(*id).ok()?.nlink > 0).then_some((*seq, *id))
         })
+    }
+
+    /// Makes a `call` of the job `author`.
+    pub fn by<T>(&mut self, author: Author, call: impl FnOnce(&mut Replica) -> T) -> T {
+        self.author = Some(author);
+        let result = call(self);
+        self.author = None;
+        result
+    }
+
+    /// Records that the present call changes a file. Jobs whose changes home has applied are its authors no more.
+    pub(super) fn note_author(&mut self, id: NodeId) {
+        if let Some((author, node)) = self.author.zip(self.nodes.get_mut(&id)) {
+            let authors = &mut node.edit().authors;
+            authors.retain(|(other, seq)| *other != author && *seq > self.log.applied);
+            authors.push((author, self.log.head + 1));
+        }
+    }
+
+    /// Returns the jobs that have made the pending changes of a file.
+    pub fn authors(&self, id: NodeId) -> Vec<Author> {
+        match self.nodes.get(&id).and_then(|node| node.edits.as_ref()) {
+            Some(edits) if !edits.authors.is_empty() => {
+                edits.authors.iter().map(|(author, _)| *author).collect()
+            }
+            _ => vec![ANYBODY],
+        }
     }
 
     /// Whether home could not make a change of this file.

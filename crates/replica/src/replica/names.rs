@@ -19,13 +19,15 @@ const DIRECTORY_BYTES: u64 = 4096;
 /// Links of a file that every local file system allows: ext2 has the fewest.
 const LINKS_MAX: u32 = 32_000;
 
-/// The permissions that a call asks for.
+/// How a call asks for a new file.
 #[derive(Debug, Clone, Copy)]
 pub struct NewMode {
     /// Its argument.
     pub mode: u16,
     /// It counts unless the directory has a default list.
     pub umask: u16,
+    /// Whether the caller may rely on being the only one who gets the name.
+    pub is_exclusive: bool,
 }
 
 impl Replica {
@@ -44,8 +46,11 @@ impl Replica {
         }
         self.check_free(place)?;
         let node = self.add_node(place.dir, (kind, mode), target, now)?;
+        let is_exclusive = mode.is_exclusive && !self.is_in_cache(place);
+        self.node_mut(node)?.edit().is_exclusive = is_exclusive;
         if self.volume(place.dir)?.rules == Rules::Unknown && !self.foresee_mode(node)?
             || self.may_be_lock(place, now)
+            || is_exclusive && self.asks_for_directory(place, node)
         {
             let (place, mode, target) =
                 (place.clone(), self.attr(node)?.mode, target.to_vec().into());
@@ -178,7 +183,8 @@ impl Replica {
                 now,
             );
         }
-        self.move_name((from, to), is_exchange, AtHome::Unmade, now)
+        let is_exclusive = flags & libc::RENAME_NOREPLACE != 0 && !self.is_in_cache(to);
+        self.move_name((from, to), (is_exchange, is_exclusive), AtHome::Unmade, now)
     }
 
     /// Whether two directories of one mount have different devices, as subvolumes of btrfs have.
@@ -190,7 +196,7 @@ impl Replica {
     pub(super) fn move_name(
         &mut self,
         (from, to): (&Place, &Place),
-        is_exchange: bool,
+        (is_exchange, is_exclusive): (bool, bool),
         at_home: AtHome,
         now: Time,
     ) -> Answer<()> {
@@ -209,6 +215,7 @@ impl Replica {
             node: id,
             replaced,
             is_exchange,
+            is_exclusive,
         };
         if at_home == AtHome::Unmade {
             self.log_change(id, change)?;
@@ -284,7 +291,7 @@ impl Replica {
     fn add_node(
         &mut self,
         dir: NodeId,
-        (kind, NewMode { mode, umask }): (Kind, NewMode),
+        (kind, NewMode { mode, umask, .. }): (Kind, NewMode),
         target: &[u8],
         now: Time,
     ) -> Answer<NodeId> {
@@ -358,6 +365,7 @@ impl Replica {
         node.attr.nlink = if node.directory.is_some() { 2 } else { 1 };
         let (kind, mode, target) = (node.attr.kind, node.attr.mode, node.attr.target.clone());
         node.edit().is_being_written = kind == Kind::File;
+        let is_exclusive = node.edit().is_exclusive;
         node.edit().droppable = (at_home == AtHome::Unmade).then(Vec::new);
         self.change_entry(place, Some(id), now)?;
         self.node_mut(id)?.edit().creation = match at_home {
@@ -374,6 +382,7 @@ impl Replica {
                         target,
                         locks,
                         joins: false,
+                        is_exclusive,
                     },
                 )?;
                 Creation::Logged(self.log.head)
@@ -390,11 +399,13 @@ impl Replica {
         at_home: AtHome,
         now: Time,
     ) -> Answer<()> {
-        let attr = &mut self.edit(id, now)?.attr;
-        if attr.nlink == 0 && at_home == AtHome::Unmade {
+        let is_exclusive = !self.is_in_cache(place);
+        let node = self.edit(id, now)?;
+        if node.attr.nlink == 0 && at_home == AtHome::Unmade {
+            node.edit().is_exclusive = is_exclusive;
             return self.name_unnamed(place, id, now);
         }
-        attr.nlink += 1;
+        node.attr.nlink += 1;
         self.change_entry(place, Some(id), now)?;
         if at_home == AtHome::Unmade {
             self.log_change(
@@ -402,6 +413,7 @@ impl Replica {
                 Change::Link {
                     place: place.clone(),
                     node: id,
+                    is_exclusive,
                 },
             )?;
         }

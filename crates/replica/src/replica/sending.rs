@@ -162,7 +162,9 @@ impl Replica {
     fn next_step(&mut self, bytes_max: u64) -> Option<Step> {
         let mut step = self.log.steps.pop_front()?;
         let mut rest = step.clone();
-        if let (Step::Write { range, .. }, Step::Write { range: left, .. }) = (&mut step, &mut rest)
+        if let (Step::Write { range, .. }, Step::Write { range: left, .. })
+        | (Step::Restore { range, .. }, Step::Restore { range: left, .. }) =
+            (&mut step, &mut rest)
             && range.end - range.start > bytes_max
         {
             range.end = range.start + bytes_max;

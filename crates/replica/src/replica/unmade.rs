@@ -21,7 +21,7 @@ const STEPS_MAX: usize = 4096;
 /// The changes that a [`Salvage`] is to have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unmade {
-    /// Those that home could not make.
+    /// Those that home could not make, and is about to withdraw.
     Failed,
     /// Also those that it has not confirmed.
     Unconfirmed,
@@ -48,7 +48,8 @@ impl Replica {
     /// Returns the changes that are `unmade`. The `incomplete` files are dated back in them.
     pub fn salvage(&mut self, unmade: Unmade, incomplete: &[NodeId]) -> Salvage {
         let incomplete = BTreeSet::from_iter(incomplete);
-        let survey = Survey::of(self, |id| unmade != Unmade::Failed || self.has_failed(id));
+        let is_withdrawn = |id| self.has_failed(id) && !self.retained.contains(&id);
+        let survey = Survey::of(self, |id| unmade != Unmade::Failed || is_withdrawn(id));
         let files = survey.files.iter();
         let files = files.filter_map(|(id, file)| Some((*id, self.nodes.get(id)?, file)));
         let mut salvage = Salvage::default();
@@ -108,7 +109,7 @@ impl Replica {
         let sent = self.log.unconfirmed.iter().map(|(_, change)| change);
         let begun = self.log.steps.iter().filter_map(|step| match step {
             Step::Change(change) => Some(change),
-            Step::Write { .. } => None,
+            Step::Write { .. } | Step::Restore { .. } => None,
         });
         let waiting = self.log.entries.values().filter_map(|entry| match entry {
             Entry::Change(change) => Some(change),

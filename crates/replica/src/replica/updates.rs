@@ -48,7 +48,7 @@ impl Replica {
             Update::Gone(ids) => ids.into_iter().for_each(|id| self.lose(id)),
             Update::Applied(seq) => self.acknowledge(seq),
             Update::Settled(id, attr) => self.settle(id, attr),
-            Update::Diverted(id) => self.divert(id),
+            Update::Diverted(id, lacks_base) => self.divert(id, lacks_base),
             Update::Created(id, ino) => {
                 let node = self.nodes.get_mut(&id);
                 node.into_iter()
@@ -63,9 +63,23 @@ impl Replica {
             Update::Failed(id) => self
                 .failed
                 .extend(self.nodes.contains_key(&id).then_some(id)),
+            Update::Retained(ids) => {
+                self.retained.extend(ids);
+                for change in &self.failed_changes {
+                    if change
+                        .subject()
+                        .is_some_and(|id| self.retained.contains(&id))
+                    {
+                        self.retained
+                            .extend(change.departures().iter().map(|(_, id)| id));
+                    }
+                }
+            }
             Update::Withdrawn => {
-                self.failed_changes.clear();
-                for id in std::mem::take(&mut self.failed) {
+                let retained = std::mem::take(&mut self.retained);
+                (self.failed_changes)
+                    .retain(|it| it.subject().is_some_and(|id| retained.contains(&id)));
+                for id in Vec::from_iter(self.failed.extract_if(|id| !retained.contains(id))) {
                     self.ask_again(Change::RefreshFile(id));
                 }
             }
@@ -83,7 +97,7 @@ impl Replica {
 
     /// Shows home's inode numbers and times for the files that jobs have changed. No job may be running: git would take its files for changed.
     pub fn adopt(&mut self) {
-        self.jobs_began = self.log.head;
+        (self.jobs_began, self.asked_directories) = (self.log.head, 0);
         self.changed_at_home.clear();
         for (id, attr) in std::mem::take(&mut self.settled) {
             self.note_device(attr.device);
@@ -246,9 +260,9 @@ impl Replica {
         }
     }
 
-    fn divert(&mut self, id: NodeId) {
+    fn divert(&mut self, id: NodeId, lacks_base: bool) {
         if let Some(node) = self.nodes.get_mut(&id) {
-            node.edit().content.resend();
+            node.edit().content.resend(lacks_base);
             node.attr.nlink = 1;
             // The file is known, so neither call fails.
             let _ = self.log_data(id).and(self.log_times(id));

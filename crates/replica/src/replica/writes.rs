@@ -7,7 +7,7 @@ use super::{Answer, Replica, check};
 use crate::attr::{Seal, Time};
 use crate::content::SpoolId;
 use crate::log::Entry;
-use crate::messages::Attempt;
+use crate::messages::{Attempt, Author};
 use crate::name::NodeId;
 use crate::node::Node;
 
@@ -20,12 +20,15 @@ pub struct Write {
     pub bytes: u64,
     /// Whether the kernel writes a mapped page back. No program would hear of a refusal.
     pub is_of_mapping: bool,
+    /// The job that makes it.
+    pub author: Author,
 }
 
 impl Replica {
     /// Prepares a file for a change that happens `now`.
     pub(super) fn edit(&mut self, id: NodeId, now: Time) -> Answer<&mut Node> {
         self.settled.remove(&id);
+        self.note_author(id);
         let node = self.node_mut(id)?;
         node.edit().settled = None;
         node.attr.ctime = now;
@@ -51,6 +54,7 @@ impl Replica {
             }
         }
         self.charge(id, growth);
+        self.note_author(id);
         self.next_spool += 1;
         let fresh = SpoolId(self.next_spool);
         let edits = self.node_mut(id)?.edit();

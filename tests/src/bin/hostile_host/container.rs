@@ -151,6 +151,7 @@ impl Container {
             target: b"/".to_vec().into(),
             locks: Vec::new(),
             joins: false,
+            is_exclusive: false,
         }
     }
 
@@ -220,6 +221,7 @@ impl Container {
             node,
             replaced: None,
             is_exchange: false,
+            is_exclusive: false,
         };
         let (name, value) = (b"user.a".to_vec().into(), Some(vec![1].into()));
         for (what, path, change) in [
@@ -274,6 +276,7 @@ impl Container {
                 Change::Link {
                     place: place(here, "linked"),
                     node: secret,
+                    is_exclusive: false,
                 },
             ),
             (
@@ -320,6 +323,7 @@ impl Container {
             reuses_address: false,
             reuses_port: false,
             is_v6_only: false,
+            is_unnamed: false,
         };
         self.is_granted(Question::Bind(Twin::Bound(2), binding));
         self.is_granted(Question::Listen(Twin::Bound(2)));

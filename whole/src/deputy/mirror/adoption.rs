@@ -86,7 +86,7 @@ impl Mirror {
                 .and_then(|name| Name::new(name.as_encoded_bytes()))
             {
                 differing.push(place.clone());
-                (self.conflicts.differing).extend(expected.map(|expected| expected.node));
+                self.note_difference(expected.map(|expected| expected.node), &[]);
                 place.name = name;
                 differing.push(place.clone());
             }

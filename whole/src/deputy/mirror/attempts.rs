@@ -107,6 +107,6 @@ mod tests {
             }
             is_over.store(true, Relaxed);
         });
-        assert_eq!(mirror.take_problems(), [""; 0]);
+        assert_eq!(mirror.take_problems(), []);
     }
 }

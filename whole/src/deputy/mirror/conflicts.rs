@@ -1,43 +1,46 @@
 //! Changes that meet one of home's. Home's files stay, the job's get other names, and the user is told.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
 
 use foldhash::{HashMap, HashSet};
-use replica::{CHUNK_BYTES, Change, Kind, NodeId, Place, Seen, Update};
+use replica::{ANYBODY, CHUNK_BYTES, Change, Kind, NodeId, Place, Seen, Update};
 use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::io::{Errno, Result};
 
-use super::Mirror;
 use super::content::errno;
+use super::failures::Authors;
 use super::reads::read_chunk;
 use super::status::Status;
+use super::{Mirror, by_proc};
 use crate::shared::entries::conflict_names;
 
-/// Most problems that wait for the user. Further ones are counted.
+/// Most problems of one job that wait for the user. Further ones are counted.
 const PROBLEMS_MAX: usize = 20;
 
 #[derive(Default)]
 pub(super) struct Conflicts {
+    /// The jobs that have made the present change.
+    pub(super) authors: Authors,
     /// Where a file is that the job has at another place.
     diverted: HashMap<(Place, NodeId), Place>,
     /// The files that are diverted, and may still get the same content as home's. Each has the place that the job
-    /// has given it, and the problem that it is otherwise.
-    undecided: HashMap<NodeId, (Place, String)>,
+    /// has given it, and the problem that it is otherwise for its authors.
+    undecided: HashMap<NodeId, (Place, String, Authors)>,
     /// Those of them that the job has written in place. Home's file keeps its inode.
     rewritten: HashSet<NodeId>,
     /// The diverted files whose content the host has been asked for again.
     resending: HashMap<NodeId, Resending>,
-    /// Files and names that differ from the job's. The job keeps its view until it ends.
-    pub(super) differing: HashSet<NodeId>,
-    pub(super) differing_places: HashSet<Place>,
-    problems: Vec<String>,
-    untold: usize,
+    /// The first problems of these jobs, and the number of further ones.
+    problems: BTreeMap<Authors, (Vec<String>, usize)>,
 }
 
 #[derive(Default)]
 struct Resending {
     requests: u32,
+    /// Whether the file has begun empty.
+    lacks_base: bool,
     /// The last change of its times. It would finish the file too early.
     times: Option<Change>,
 }
@@ -46,6 +49,16 @@ impl Conflicts {
     /// Whether a diverted file still lacks content.
     pub(super) fn awaits_content(&self) -> bool {
         !self.resending.is_empty()
+    }
+
+    /// The same for the file `id`.
+    pub(super) fn is_resending(&self, id: NodeId) -> bool {
+        self.resending.contains_key(&id)
+    }
+
+    /// Whether a diverted file still lacks the parts that the job has not written.
+    pub(super) fn lacks_base(&self, id: NodeId) -> bool {
+        self.resending.get(&id).is_some_and(|it| it.lacks_base)
     }
 
     /// Takes over a change of `times`, if its file still lacks content.
@@ -74,14 +87,25 @@ impl Conflicts {
 
     /// Returns the number of records.
     pub(super) fn len(&self) -> usize {
-        self.diverted.len() + self.differing.len() + self.differing_places.len()
+        self.diverted.len()
     }
 
+    /// Records a problem of the present change.
     pub(super) fn report(&mut self, problem: String) {
-        match self.problems.len() < PROBLEMS_MAX {
-            true => self.problems.push(problem),
-            false => self.untold += 1,
+        self.report_to(self.authors.clone(), problem);
+    }
+
+    fn report_to(&mut self, authors: Authors, problem: String) {
+        let (first, more) = self.problems.entry(authors).or_default();
+        match first.len() < PROBLEMS_MAX {
+            true => first.push(problem),
+            false => *more += 1,
         }
+    }
+
+    /// Call it outside of a batch: no change is known to be that of one job.
+    pub(super) fn forget_authors(&mut self) {
+        self.authors = [ANYBODY].into();
     }
 }
 
@@ -98,29 +122,31 @@ fn is_scratch_of_git(path: &Path) -> bool {
 }
 
 impl Mirror {
-    /// Returns a line for each conflict and failure since the last call.
-    pub(crate) fn take_problems(&mut self) -> Vec<String> {
+    /// Returns a line for each conflict and failure since the last call, by the jobs that it concerns.
+    pub(crate) fn take_problems(&mut self) -> Vec<(Authors, Vec<String>)> {
         let undecided = &mut self.conflicts.undecided;
         let ended = Vec::from_iter(undecided.extract_if(|id, _| !self.unfinished.is_writing(*id)));
-        for (id, (_, problem)) in ended {
+        for (id, (_, problem, authors)) in ended {
             self.conflicts.rewritten.remove(&id);
-            self.conflicts.report(problem);
+            self.conflicts.report_to(authors, problem);
         }
-        let mut problems = std::mem::take(&mut self.conflicts.problems);
-        match std::mem::take(&mut self.conflicts.untold) {
-            0 => {}
-            more => problems.push(format!(
-                "{more} more of the job's changes were not made as it has made them"
-            )),
-        }
-        problems
+        let conclude = |(authors, (mut lines, more)): (_, (Vec<_>, _))| {
+            lines.extend((more > 0).then(|| {
+                format!("{more} more of the job's changes were not made as it has made them")
+            }));
+            (authors, lines)
+        };
+        std::mem::take(&mut self.conflicts.problems)
+            .into_iter()
+            .map(conclude)
+            .collect()
     }
 
-    /// Replaces the job's view of conflicts and failed changes with home's. The host saves the latter first.
-    pub(crate) fn withdraw_failures(&mut self) {
-        self.end_failures();
-        let failed = std::mem::take(&mut self.conflicts.differing);
-        let places = std::mem::take(&mut self.conflicts.differing_places);
+    /// Replaces the replica's view of conflicts and failed changes with home's, unless a `running` job has a part in
+    /// them. Returns whether there are failed ones, which the host saves first.
+    pub(crate) fn withdraw_failures(&mut self, running: &Authors) -> bool {
+        let ended = self.end_setbacks(running);
+        let (failed, places) = (ended.files, ended.places);
         let named = HashSet::from_iter(
             places
                 .iter()
@@ -132,14 +158,21 @@ impl Mirror {
                 .get_mut(&id)
                 .filter(|known| !known.names.is_empty())
             {
-                Some(known) => known.epoch = known.epoch.wrapping_add(1),
+                Some(known) => {
+                    known.epoch = known.epoch.wrapping_add(1);
+                    // Another job's write that is under way must not finish it.
+                    if ended.damaged.contains(&id) {
+                        known.written = known.epoch;
+                    }
+                }
                 None => self.updates.push(Update::Gone(vec![id])),
             }
         }
         // ESTALE: the replica has been told that the file or its directory is gone.
         places.iter().for_each(|place| _ = self.announce(place));
         failed.into_iter().for_each(|id| _ = self.refresh(id));
-        self.conflicts.diverted.clear();
+        (self.conflicts.diverted).retain(|(place, _), _| !places.contains(place));
+        ended.failed_at.is_some()
     }
 
     /// Refuses to remove what home has changed.
@@ -149,7 +182,7 @@ impl Mirror {
             "{} is not removed as the job has done: it has been changed at home meanwhile",
             path.display()
         ));
-        self.conflicts.differing_places.insert(place.clone());
+        self.note_difference(None, &[place]);
         Ok(())
     }
 
@@ -182,15 +215,14 @@ impl Mirror {
     /// The same for a file that is being written. It is no conflict until its content is known.
     pub(super) fn divert_for_now(&mut self, place: &Place, id: NodeId) -> Result<Place> {
         let (beside, problem) = self.find_beside(place, id)?;
-        self.conflicts
-            .undecided
-            .insert(id, (place.clone(), problem));
+        let undecided = (place.clone(), problem, self.conflicts.authors.clone());
+        self.conflicts.undecided.insert(id, undecided);
         Ok(beside)
     }
 
     /// Ends the conflict of a finished file that was diverted for now, if home's file will do in its place.
     pub(super) fn decide_conflict(&mut self, id: NodeId) {
-        let Some((to, _)) = self.conflicts.undecided.get(&id).cloned() else {
+        let Some((to, ..)) = self.conflicts.undecided.get(&id).cloned() else {
             return;
         };
         let key = (to.clone(), id);
@@ -212,6 +244,7 @@ impl Mirror {
                 node: id,
                 replaced: None,
                 is_exchange: false,
+                is_exclusive: false,
             }),
         };
         if ended.is_ok() {
@@ -249,9 +282,7 @@ impl Mirror {
                 self.conflicts
                     .diverted
                     .insert((place.clone(), id), beside.clone());
-                self.conflicts
-                    .differing_places
-                    .extend([place.clone(), beside.clone()]);
+                self.note_difference(None, &[place, &beside]);
                 return Ok((beside, problem));
             }
         }
@@ -272,8 +303,41 @@ impl Mirror {
         }
     }
 
-    /// Gives the job's content of a file another name and inode, because home has written, replaced or removed the file. The new
-    /// file begins as a copy of home's, for the parts that the job has not written.
+    /// Opens a file that home has replaced or removed, if that is still held, and is as the job has seen it.
+    fn open_former(&self, file: Seen) -> Option<File> {
+        let held = (self.unfinished.writer(file.node)).or(self.readers.held(file.node))?;
+        let (now, then) = (
+            Status::of(&**held).ok()?.stamp,
+            self.known(file.node).ok()?.stamp,
+        );
+        let is_intact = !self.is_outdated(file) && (now.size, now.mtime) == (then.size, then.mtime);
+        is_intact.then(|| File::open(by_proc(&**held)).ok())?
+    }
+
+    /// Removes a diverted file whose content neither side can complete. The host saves what the job has written.
+    pub(super) fn drop_incomplete(&mut self, node: NodeId) -> Result<()> {
+        if !self.conflicts.lacks_base(node) || self.failures.is_damaged(node) {
+            return Ok(());
+        }
+        let place = self.conflicts.undecided.remove(&node);
+        let path = place.map_or_else(|| self.path(node), |(place, ..)| self.path_at(&place));
+        self.conflicts.rewritten.remove(&node);
+        self.conflicts.report(format!(
+            "{} has been changed both at home and by the job: of the job's version only what it has written is left",
+            path.display()
+        ));
+        let file = Seen {
+            node,
+            epoch: u32::MAX,
+        };
+        self.leave_out(&Change::Truncate { file, size: 0 });
+        let names = self.known(node)?.names.clone();
+        self.note_difference(None, &Vec::from_iter(&names));
+        names.iter().try_for_each(|name| self.remove(name, file))
+    }
+
+    /// Gives the job's content of a file another name and inode, because home has written, replaced or removed the file.
+    /// The parts that the job has not written come from the version that it has seen, never from home's new one.
     pub(super) fn divert_content(&mut self, file: Seen) -> Result<()> {
         let id = file.node;
         let known = self.known(id)?;
@@ -286,13 +350,9 @@ impl Mirror {
                 .cloned()
                 .ok_or(Errno::STALE)?,
         );
-        let original = self
-            .observe(&place)?
-            .and_then(|home| self.open_file(home, OFlags::RDONLY).ok());
-        let mode = original
-            .as_ref()
-            .and_then(|original| Status::of(original).ok())
-            .map_or(0o600, |status| status.mode & 0o777);
+        let (original, mode) = (self.open_former(file), known.mode & 0o777);
+        let lacks_base = original.is_none();
+        self.observe(&place)?;
         self.begin_change(place.dir)?;
         let beside = self.divert_for_now(&place, id)?;
         self.conflicts.rewritten.insert(id);
@@ -324,9 +384,11 @@ impl Mirror {
         self.set_entry(&beside, Some(id));
         self.begin_change(id)?;
         self.unfinished.add_writer(id, copy, false);
-        self.updates.push(Update::Diverted(id));
-        self.conflicts.differing.insert(id);
-        self.conflicts.resending.entry(id).or_default().requests += 1;
+        self.updates.push(Update::Diverted(id, lacks_base));
+        self.note_difference(Some(id), &[]);
+        let resending = self.conflicts.resending.entry(id).or_default();
+        resending.requests += 1;
+        resending.lacks_base |= lacks_base;
         // Home's file gets a new id.
         names.iter().try_for_each(|name| self.announce(name))
     }

@@ -39,6 +39,10 @@ impl Readers {
         self.kept.contains_key(&id)
     }
 
+    pub(super) fn held(&self, id: NodeId) -> Option<&Arc<File>> {
+        self.kept.get(&id).or(self.recent.get(&id))
+    }
+
     pub(super) fn close(&mut self, id: NodeId) {
         self.recent.remove(&id);
         self.kept.remove(&id);
@@ -122,12 +126,14 @@ impl Mirror {
         is_private: bool,
         is_awaited: bool,
     ) -> Result<Arc<File>> {
-        if is_private && is_awaited {
+        if self.conflicts.lacks_base(id) {
+            return Err(Errno::STALE);
+        } else if is_private && is_awaited {
             self.readers.demanded.insert(id);
         } else if is_private && !self.readers.demanded.contains(&id) {
             return Err(Errno::PERM);
         }
-        if let Some(file) = self.readers.kept.get(&id).or(self.readers.recent.get(&id)) {
+        if let Some(file) = self.readers.held(id) {
             return Ok(Arc::clone(file));
         }
         let file = Arc::new(self.open_to_read(id)?);

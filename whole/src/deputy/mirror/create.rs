@@ -21,6 +21,7 @@ pub(super) struct New<'a> {
     pub(super) target: &'a [u8],
     pub(super) locks: &'a [Lock],
     pub(super) joins: bool,
+    pub(super) is_exclusive: bool,
 }
 
 impl Mirror {
@@ -30,13 +31,21 @@ impl Mirror {
         {
             return Err(Errno::INVAL);
         }
-        let can_merge = kind == Kind::Directory || kind == Kind::File && new.joins;
+        let can_merge =
+            kind == Kind::Directory || kind == Kind::File && new.joins && !new.is_exclusive;
         let place = match self.begin_naming(place)? {
             Some(other) if can_merge && self.known(other)?.identity.kind == kind => {
+                if new.is_exclusive {
+                    let path = self.path_at(place);
+                    self.conflicts.report(format!(
+                        "{} has been made both at home and by the job, and each may take it for its own: it has the files of both",
+                        path.display()
+                    ));
+                }
                 self.merge(place, id)?;
                 return self.lock_directory(new);
             }
-            Some(_) if kind == Kind::File => self.divert_for_now(place, id)?,
+            Some(_) if kind == Kind::File && !new.is_exclusive => self.divert_for_now(place, id)?,
             Some(_) => self.divert_name(place, id)?,
             None => place.clone(),
         };

@@ -1,23 +1,38 @@
-//! Changes that home cannot make. From the first of them on home destroys nothing that it had: the job may have relied
-//! on that change, as `mv` relies on its copy. The host saves all changes that are left out.
+//! Changes that home cannot make. From a job's first one on home destroys nothing for that job: it may have relied on
+//! that change, as `mv` relies on its copy. The host saves all changes that are left out.
 
-use foldhash::HashSet;
-use replica::{Change, Kind, NodeId, Place, Update};
+use std::collections::BTreeSet;
+
+use foldhash::{HashMap, HashSet};
+use replica::{Author, Change, Kind, NodeId, Place, Update};
 use rustix::io::Errno;
 
 use super::Mirror;
 use super::status::Status;
 
+pub(crate) type Authors = BTreeSet<Author>;
+
+/// The failures and conflicts of jobs that depend on each other. They are withdrawn when the last of those has ended.
 #[derive(Default)]
-pub(super) struct Failures {
-    /// Whether a change has failed that is not withdrawn yet.
-    has_any: bool,
+pub(super) struct Setback {
+    authors: Authors,
+    /// The number of [later](Failures::later) files when the first change has failed.
+    pub(super) failed_at: Option<usize>,
     /// Files that home lacks, or has only a part of.
-    damaged: HashSet<NodeId>,
+    pub(super) damaged: HashSet<NodeId>,
     /// Names that do not lead to the file that the job has there.
     blocked: HashSet<Place>,
-    /// The files that home has got since the first failure.
-    later: HashSet<NodeId>,
+    /// Files and names that differ from the job's.
+    pub(super) files: HashSet<NodeId>,
+    pub(super) places: HashSet<Place>,
+}
+
+#[derive(Default)]
+pub(super) struct Failures {
+    /// No two have an author in common.
+    setbacks: Vec<Setback>,
+    /// The files that home has got since a failure, each with the number of those before it.
+    later: HashMap<NodeId, usize>,
     /// A file whose fsync has failed after it has returned.
     broken_promise: Option<NodeId>,
 }
@@ -32,15 +47,42 @@ pub(super) enum Obstacle {
     Caution,
 }
 
+impl Setback {
+    fn has_damaged(&self, id: Option<NodeId>, places: &[&Place]) -> bool {
+        let mut ids = places.iter().map(|place| place.dir).chain(id);
+        ids.any(|id| self.damaged.contains(&id))
+    }
+
+    fn absorb(&mut self, other: Setback) {
+        self.authors.extend(other.authors);
+        self.failed_at = self.failed_at.into_iter().chain(other.failed_at).min();
+        self.damaged.extend(other.damaged);
+        self.blocked.extend(other.blocked);
+        self.files.extend(other.files);
+        self.places.extend(other.places);
+    }
+}
+
 impl Failures {
+    fn failed(&self) -> impl Iterator<Item = &Setback> {
+        self.setbacks.iter().filter(|it| it.failed_at.is_some())
+    }
+
     pub(super) fn is_damaged(&self, id: NodeId) -> bool {
-        self.damaged.contains(&id)
+        self.failed().any(|it| it.damaged.contains(&id))
     }
 
     pub(super) fn note_created(&mut self, id: NodeId, kind: Kind) {
         // A directory may get older files.
-        self.later
-            .extend((self.has_any && kind != Kind::Directory).then_some(id));
+        if kind != Kind::Directory && self.failed().next().is_some() {
+            self.later.insert(id, self.later.len());
+        }
+    }
+
+    /// Returns the number of records.
+    pub(super) fn len(&self) -> usize {
+        let records = |it: &Setback| it.files.len() + it.places.len();
+        self.setbacks.iter().map(records).sum()
     }
 }
 
@@ -58,9 +100,37 @@ fn verb(change: &Change) -> &'static str {
 }
 
 impl Mirror {
-    /// Whether a change has failed that is not withdrawn yet.
-    pub(crate) fn has_unmade(&self) -> bool {
-        self.failures.has_any
+    /// Whether a change of a `job` has failed that is not withdrawn yet.
+    pub(crate) fn has_unmade(&self, job: Author) -> bool {
+        self.failures.failed().any(|it| it.authors.contains(&job))
+    }
+
+    /// Whether anything is left to [withdraw](Self::withdraw_failures).
+    pub(crate) fn has_setbacks(&self) -> bool {
+        !self.failures.setbacks.is_empty()
+    }
+
+    /// Records that the present change leaves a file and these `places` otherwise than the job has them. Returns the
+    /// setback of its authors, which takes in all others about the same files.
+    pub(super) fn note_difference(
+        &mut self,
+        id: Option<NodeId>,
+        places: &[&Place],
+    ) -> &mut Setback {
+        let (all, authors) = (&mut self.failures.setbacks, &self.conflicts.authors);
+        let is_related = |it: &mut Setback| {
+            !it.authors.is_disjoint(authors)
+                || it.has_damaged(id, places)
+                || id.is_some_and(|id| it.files.contains(&id))
+                || places.iter().any(|place| it.places.contains(*place))
+        };
+        let mut related = all.extract_if(.., is_related);
+        let mut own = related.next().unwrap_or_default();
+        related.for_each(|other| own.absorb(other));
+        own.authors.extend(authors);
+        own.files.extend(id);
+        own.places.extend(places.iter().copied().cloned());
+        all.push_mut(own)
     }
 
     /// Says why the container has to end as if it had crashed in an fsync.
@@ -74,31 +144,28 @@ impl Mirror {
 
     /// Returns what keeps a change from being made, after an earlier one has failed.
     pub(super) fn must_wait(&self, change: &Change) -> Option<Obstacle> {
-        let Failures {
-            has_any,
-            damaged,
-            blocked,
-            later,
-            broken_promise,
-        } = &self.failures;
-        let (id, places) = (change.subject().filter(|_| *has_any)?, change.places());
+        let failures = &self.failures;
+        failures.failed().next()?;
+        let (id, places) = (change.subject()?, change.places());
         let size = self.known(id).map(|known| known.stamp.size);
         // The job gives up a file of its own that it could not complete.
         let is_given_up =
             matches!(change, Change::Remove { .. }) && id >= NodeId::FIRST_OF_HOST && size.is_ok();
-        if broken_promise.is_some()
-            || damaged.contains(&id) && !is_given_up
-            || places.iter().any(|place| damaged.contains(&place.dir))
+        let needed = (!is_given_up).then_some(id);
+        if failures.broken_promise.is_some()
+            || failures.failed().any(|it| it.has_damaged(needed, &places))
         {
             return Some(Obstacle::Damage);
         }
         let destroyed = match change {
-            Change::Remove { .. } => Some(id).filter(|id| !damaged.contains(id)),
+            Change::Remove { .. } => Some(id).filter(|id| !failures.is_damaged(*id)),
             Change::Rename {
                 replaced,
                 is_exchange: false,
                 ..
             } => replaced.map(|file| file.node),
+            // A conflict copy has nothing of home's own.
+            _ if self.conflicts.is_resending(id) => None,
             Change::Truncate { size: at, .. }
             | Change::Write {
                 offset: at,
@@ -108,16 +175,33 @@ impl Mirror {
             Change::Punch { .. } => Some(id),
             _ => None,
         };
-        let is_blocked = places.iter().any(|place| blocked.contains(*place));
-        (is_blocked || destroyed.is_some_and(|id| !later.contains(&id)))
-            .then_some(Obstacle::Caution)
+        let forbids = |it: &Setback| {
+            let is_older = |id| failures.later.get(&id).copied() < it.failed_at;
+            places.iter().any(|place| it.blocked.contains(*place))
+                || destroyed.is_some_and(is_older)
+                    && !it.authors.is_disjoint(&self.conflicts.authors)
+        };
+        failures.failed().any(forbids).then_some(Obstacle::Caution)
     }
 
     /// Leaves a change out if it [must wait](Self::must_wait). Returns whether it has.
     pub(super) fn holds_back(&mut self, change: &Change) -> bool {
         match self.must_wait(change) {
             None => return false,
-            Some(Obstacle::Damage) => self.leave_out(change),
+            // Its authors have been told of the cause.
+            Some(Obstacle::Damage)
+                if self
+                    .conflicts
+                    .authors
+                    .iter()
+                    .all(|job| self.has_unmade(*job)) =>
+            {
+                self.leave_out(change)
+            }
+            Some(Obstacle::Damage) => self.refuse(
+                change,
+                "it depends on another job's change, which has failed",
+            ),
             Some(Obstacle::Caution) => self.refuse(
                 change,
                 "an earlier change has failed, so home keeps what it has",
@@ -148,8 +232,12 @@ impl Mirror {
         self.leave_out(change);
     }
 
-    fn leave_out(&mut self, change: &Change) {
+    pub(super) fn leave_out(&mut self, change: &Change) {
         let Some(id) = change.subject() else { return };
+        let (places, later) = (change.places(), self.failures.later.len());
+        let own = self.note_difference(Some(id), &places);
+        own.failed_at.get_or_insert(later);
+        own.blocked.extend(places.into_iter().cloned());
         if matches!(
             change,
             Change::Create { .. }
@@ -157,7 +245,7 @@ impl Mirror {
                 | Change::Write { .. }
                 | Change::Punch { .. }
         ) {
-            self.failures.damaged.insert(id);
+            own.damaged.insert(id);
             self.cut(id);
         } else if let Change::Remove { file, .. }
         | Change::Rename {
@@ -176,23 +264,25 @@ impl Mirror {
         if let Change::PromisedSync(_) = change {
             self.failures.broken_promise = Some(id);
         }
-        self.failures.has_any = true;
-        self.conflicts.differing.insert(id);
         self.updates.push(Update::Failed(id));
-        for place in change.places() {
-            self.failures.blocked.insert(place.clone());
-            self.conflicts.differing_places.insert(place.clone());
-        }
     }
 
-    /// Has the replica give its failed changes up.
-    pub(super) fn end_failures(&mut self) {
-        let failures = std::mem::take(&mut self.failures);
-        self.updates
-            .extend(failures.has_any.then_some(Update::Withdrawn));
-        failures
-            .damaged
-            .into_iter()
-            .for_each(|id| self.unfinished.end(id));
+    /// Has the replica give up the failed changes in which no `running` job has a part. Returns all that is over with
+    /// them as one setback.
+    pub(super) fn end_setbacks(&mut self, running: &Authors) -> Setback {
+        let (mut ended, all) = (Setback::default(), &mut self.failures.setbacks);
+        (all.extract_if(.., |it| it.authors.is_disjoint(running))).for_each(|it| ended.absorb(it));
+        if all.is_empty() {
+            self.failures.later.clear();
+        }
+        if ended.failed_at.is_some() {
+            let retained = Vec::from_iter(all.iter().flat_map(|it| &it.files).copied());
+            let parts = retained
+                .chunks(4096)
+                .map(|ids| Update::Retained(ids.to_vec()));
+            self.updates.extend(parts.chain([Update::Withdrawn]));
+        }
+        ended.damaged.iter().for_each(|id| self.unfinished.end(*id));
+        ended
     }
 }

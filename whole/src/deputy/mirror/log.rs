@@ -76,6 +76,10 @@ impl Mirror {
             Change::RefreshName(_) | Change::RefreshFile(_) | Change::Unlock { .. } => {
                 self.applying.afterwards.push(change.clone())
             }
+            Change::By(authors) => {
+                self.conflicts.authors = authors.iter().copied().collect();
+                return None;
+            }
             Change::Attempt(seq, attempt) => {
                 self.applying.may_have_locked |= attempt.new_name().is_some();
                 let verdict = self.attempt(attempt.clone(), admit);
@@ -106,6 +110,7 @@ impl Mirror {
     }
 
     fn end_batch(&mut self, reached: Seq) -> Seq {
+        self.conflicts.forget_authors();
         self.applying.applied = self.applying.applied.max(reached);
         self.updates.push(Update::Applied(self.applying.applied));
         self.settle();
@@ -210,6 +215,7 @@ impl Mirror {
                 target,
                 locks,
                 joins,
+                is_exclusive,
             } => self.create(
                 place,
                 &New {
@@ -219,9 +225,14 @@ impl Mirror {
                     target,
                     locks,
                     joins: *joins,
+                    is_exclusive: *is_exclusive,
                 },
             ),
-            Change::Link { place, node } => self.link(place, *node),
+            Change::Link {
+                place,
+                node,
+                is_exclusive,
+            } => self.link(place, *node, *is_exclusive),
             Change::Remove { place, file } => self.remove(place, *file),
             Change::Rename {
                 from,
@@ -229,7 +240,8 @@ impl Mirror {
                 node,
                 replaced,
                 is_exchange,
-            } => self.rename((from, to), *node, *replaced, *is_exchange),
+                is_exclusive,
+            } => self.rename((from, to), *node, *replaced, (*is_exchange, *is_exclusive)),
             // The job gets an error if it reads the file.
             Change::Keep(id) => self.keep(*id).or(Ok(())),
             Change::Release(id) => {
@@ -262,7 +274,8 @@ impl Mirror {
                 Some(times) if !self.failures.is_damaged(*id) => self.make(&times),
                 _ => Ok(()),
             },
-            Change::Write { .. } | Change::Attempt(..) => Err(Errno::INVAL),
+            Change::Incomplete(id) => self.drop_incomplete(*id),
+            Change::Write { .. } | Change::Attempt(..) | Change::By(_) => Err(Errno::INVAL),
             Change::Sync(id) | Change::PromisedSync(id) => self.sync(*id),
             Change::Unlock { node, lock } => {
                 self.locks.lower(*node, *lock);

@@ -7,12 +7,13 @@ use rustix::io::{Errno, Result};
 use super::Mirror;
 
 impl Mirror {
-    pub(super) fn link(&mut self, place: &Place, id: NodeId) -> Result<()> {
+    pub(super) fn link(&mut self, place: &Place, id: NodeId, is_exclusive: bool) -> Result<()> {
         self.begin_change(id)?;
         let place = match self.begin_naming(place)? {
+            Some(_) if is_exclusive => self.divert_name(place, id)?,
             Some(other) if other == id => return Ok(()),
             Some(other) if self.have_same_content([id, other]) => {
-                self.conflicts.differing_places.insert(place.clone());
+                self.note_difference(None, &[place]);
                 return Ok(());
             }
             Some(_) => self.divert_name(place, id)?,
@@ -92,7 +93,7 @@ impl Mirror {
         (from, to): (&Place, &Place),
         id: NodeId,
         replaced: Option<Seen>,
-        is_exchange: bool,
+        (is_exchange, is_exclusive): (bool, bool),
     ) -> Result<()> {
         let from = &self.conflicts.follow(from, id);
         if self.begin_change_at(from)? != Some(id) {
@@ -113,7 +114,9 @@ impl Mirror {
             })
         };
         let unexpected = other.filter(|other| !is_expected(*other));
-        if unexpected.is_some_and(|other| is_exchange || !self.have_same_content([id, other])) {
+        if unexpected.is_some_and(|other| {
+            is_exchange || is_exclusive || !self.have_same_content([id, other])
+        }) {
             (to, other) = (self.divert_name(&to, id)?, None);
         }
         let was_last = match other {

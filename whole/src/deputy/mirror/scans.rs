@@ -273,6 +273,7 @@ mod tests {
                     node: file.node,
                     replaced: None,
                     is_exchange: false,
+                    is_exclusive: false,
                 }],
             );
         });

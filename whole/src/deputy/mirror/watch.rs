@@ -290,7 +290,7 @@ impl Mirror {
         self.resolve_doubts(|_| true);
         self.describe_mounts();
         if is_lone {
-            self.withdraw_failures();
+            self.withdraw_failures(&Default::default());
         }
     }
 

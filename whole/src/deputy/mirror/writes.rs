@@ -95,7 +95,8 @@ impl Mirror {
             id: file.node,
             file: Arc::clone(self.writer(file, is_append)?),
             offset,
-            is_append,
+            // A file that has just been diverted may be empty.
+            is_append: is_append && !self.conflicts.lacks_base(file.node),
             data,
         })
     }

@@ -123,14 +123,20 @@ impl Twins {
             _ => return Err(error(libc::EINVAL)),
         };
         let socket = table.add(twin, address.domain(), binding.kind)?;
-        if !address.is_unix() {
+        let share = || {
             socket.set_reuse_address(binding.reuses_address)?;
-            socket.set_reuse_port(binding.reuses_port)?;
+            socket.set_reuse_port(binding.reuses_port)
+        };
+        if !address.is_unix() && !binding.is_unnamed {
+            share()?;
         }
         if address.is_ipv6() {
             socket.set_only_v6(binding.is_v6_only)?;
         }
         socket.bind(&address)?;
+        if binding.is_unnamed {
+            share()?;
+        }
         if binding.kind == Kind::Datagram {
             setsockopt(&*socket, sockopt::Ipv4RecvErr, &true)?;
             if address.is_ipv6() {
@@ -187,6 +193,7 @@ impl Twins {
                         reuses_address: false,
                         reuses_port: false,
                         is_v6_only: false,
+                        is_unnamed: false,
                     };
                     // Without a socket the datagram is lost.
                     let _ = self.bind_in(&mut table, twin, &binding);

@@ -63,8 +63,9 @@ pub(crate) fn refuse(socket: &UnixStream, why: String) {
 /// Takes the job's [`Spec`], streams and saved changes from `socket`, and runs it. Its terminal gets this `master`.
 /// Returns the exit code. All signals are blocked.
 pub(crate) fn run(socket: &UnixStream, master: Option<File>, loan: &Loan) -> i32 {
-    match Leader::start(socket, master, loan).and_then(|leader| leader.lead(socket)) {
-        Ok(()) => 0,
+    match Leader::start(socket, master, loan) {
+        // No refusal: the command has begun, and home might run it again.
+        Ok(leader) => leader.lead(socket).is_err().into(),
         Err(error) => {
             refuse(socket, format!("{error:#}"));
             1
@@ -166,7 +167,6 @@ impl Leader {
                 local::send(socket, &Report::Executed, &[])?;
             }
         }
-        std::env::set_current_dir("/")?;
         Ok(Leader {
             command,
             console: Some(console),
@@ -178,6 +178,7 @@ impl Leader {
     }
 
     fn lead(mut self, socket: &UnixStream) -> anyhow::Result<()> {
+        std::env::set_current_dir("/")?;
         let heard = FOR_PARENT
             .into_iter()
             .filter(|_| self.is_task)

@@ -1,13 +1,13 @@
-//! Which tasks have changed files. One that has not can start again at home if this host is lost.
+//! Which job makes a change. A failure concerns only that job, and a task without changes can start again at home.
 //!
-//! A request of the kernel names a thread, whose session is that of a job's leader. A change of any other session
-//! counts for all tasks. A temporary file of the task's own does not count: its next run makes another.
+//! A request of the kernel names a thread. Its session, or that of an ancestor, is that of a job's leader. Any other
+//! change counts for all jobs. A task's own temporary file does not bind it: its next run makes another.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use foldhash::{HashMap, HashSet};
-use replica::NodeId;
+use replica::{ANYBODY, Author, NodeId};
 use sys::thread::lock;
 
 use crate::host::processes::Processes;
@@ -25,10 +25,11 @@ pub(crate) struct Actors {
 
 #[derive(Default)]
 struct Known {
+    running: HashMap<JobId, Work>,
     /// The tasks that have changed nothing, and their directories for temporary files.
     untouched: HashSet<JobId>,
     directories: HashSet<PathBuf>,
-    /// The job of each session, and the session of each thread that has made a change since a job has begun or ended.
+    /// The job of each session, and the session of each thread that has made a change since the last batch.
     jobs: HashMap<i32, JobId>,
     sessions: HashMap<u32, Option<i32>>,
     /// The session that has made each temporary file.
@@ -57,6 +58,7 @@ impl Actors {
         let mut known = lock(&self.known);
         known.settle();
         known.sessions.clear();
+        known.running.insert(job, spec.work);
         if spec.work == Work::Task {
             known.untouched.insert(job);
             known.directories.extend(spec.temporary_directories());
@@ -73,6 +75,7 @@ impl Actors {
         let mut known = lock(&self.known);
         known.settle();
         known.untouched.remove(&job);
+        known.running.remove(&job);
         known.jobs.retain(|_, other| *other != job);
         let Known {
             temporary,
@@ -85,21 +88,52 @@ impl Actors {
         directories.retain(|_| !untouched.is_empty());
     }
 
-    /// `None`: no task cares. Inside, `None`: the session is unknown.
+    /// Whether a job runs beside others that are no part of it.
+    pub(crate) fn are_several(&self) -> bool {
+        let running = &lock(&self.known).running;
+        running.len() > 1 && running.values().any(|work| *work == Work::Command)
+    }
+
+    /// Returns the session of a `thread`, or that of the job from which it descends.
+    fn find_session(&self, mut thread: u32) -> Option<i32> {
+        loop {
+            let (session, parent) = self.processes.get()?.session(thread)?;
+            if parent <= 1 || lock(&self.known).jobs.contains_key(&session) {
+                return Some(session);
+            }
+            thread = parent;
+        }
+    }
+
+    /// `None`: it does not matter. Inside, `None`: the session is unknown.
     fn session(&self, thread: u32) -> Option<Option<i32>> {
         let known = lock(&self.known);
-        (!known.untouched.is_empty()).then_some(())?;
+        (!known.untouched.is_empty() || known.running.len() > 1).then_some(())?;
         let cached = known.sessions.get(&thread).copied();
         drop(known);
         Some(cached.unwrap_or_else(|| {
-            let session = self.processes.get().and_then(|all| all.session(thread));
+            let session = self.find_session(thread);
             lock(&self.known).sessions.insert(thread, session);
             session
         }))
     }
 
-    /// A `thread` is about to change or remove a `file`, or else to give a name.
-    pub(crate) fn note(&self, thread: u32, file: impl FnOnce() -> Option<NodeId>) {
+    /// Returns the job of a `thread`.
+    pub(crate) fn author(&self, thread: u32) -> Author {
+        let (session, known) = (self.session(thread), lock(&self.known));
+        let job = match session {
+            Some(session) => session.and_then(|session| known.jobs.get(&session)),
+            None => known
+                .running
+                .keys()
+                .next()
+                .filter(|_| known.running.len() == 1),
+        };
+        job.copied().unwrap_or(ANYBODY)
+    }
+
+    /// A `thread` is about to change or remove a `file`, or else to give a name. Returns its job.
+    pub(crate) fn note(&self, thread: u32, file: impl FnOnce() -> Option<NodeId>) -> Author {
         if let Some(session) = self.session(thread) {
             let (file, mut known) = (file(), lock(&self.known));
             if session.is_none() || file.and_then(|id| known.temporary.get(&id).copied()) != session
@@ -107,6 +141,7 @@ impl Actors {
                 known.acting.insert(session);
             }
         }
+        self.author(thread)
     }
 
     /// Returns the session of a `thread` that makes a file with this `mode`, if that is temporary by its `directory`.
@@ -133,6 +168,8 @@ impl Actors {
     pub(crate) fn take(&self) -> Vec<JobId> {
         let mut known = lock(&self.known);
         known.settle();
+        // The ids of threads are used again.
+        known.sessions.clear();
         std::mem::take(&mut known.untold)
     }
 }

@@ -64,6 +64,8 @@ impl Files {
             let has_failed = lock(&files.state).replica.has_failed(id);
             done(files, if has_failed { Err(libc::EIO) } else { answer })
         });
+        // A broken promise would end the other jobs, too.
+        let may_promise = !self.actors.are_several();
         let now = self.with(|state| {
             if state.is_lost {
                 return Some((done, Err(libc::EIO)));
@@ -72,7 +74,7 @@ impl Files {
                     .replica
                     .volume(id)
                     .is_ok_and(|volume| volume.is_in_memory)
-                || state.replica.promise_sync(id)
+                || may_promise && state.replica.promise_sync(id)
             {
                 return Some((done, Ok(())));
             }

@@ -187,8 +187,13 @@ impl Upload {
         if batch.steps.is_empty() && batch.reached == before {
             return Ok(before);
         }
-        let (mut bytes, mut steps) = (0, Vec::new());
+        let (mut bytes, mut steps, mut last) = (0, Vec::new(), Vec::new());
         for step in batch.steps {
+            let authors = step.subject().map(|id| state.replica.authors(id));
+            if let Some(authors) = authors.filter(|authors| *authors != last) {
+                last.clone_from(&authors);
+                steps.push((Step::Change(Change::By(authors)), None));
+            }
             let spool = if let Step::Write { spool, .. } = &step {
                 state.spools.get(spool).cloned()
             } else {
@@ -202,6 +207,23 @@ impl Upload {
         drop(state);
         let changes = steps.into_iter().map(|(step, spool)| match step {
             Step::Change(change) => Ok(change),
+            Step::Restore {
+                file,
+                version,
+                range,
+            } => {
+                let mut data = vec![0; (range.end - range.start) as usize];
+                let missing = self.files.chunks.read(&version, range.start, &mut data);
+                Ok(match missing.is_empty() {
+                    true => Change::Write {
+                        file,
+                        offset: range.start,
+                        is_append: false,
+                        data: data.into(),
+                    },
+                    false => Change::Incomplete(file.node),
+                })
+            }
             Step::Write {
                 file,
                 range,

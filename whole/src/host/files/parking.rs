@@ -161,7 +161,7 @@ impl Files {
             _ => None,
         };
         self.with(|state| {
-            let is_diverted = matches!(update, Update::Diverted(_));
+            let is_diverted = matches!(update, Update::Diverted(..));
             if let Update::Volume(mount, _) = update {
                 state.measured.insert(mount, Instant::now());
             }

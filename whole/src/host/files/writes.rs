@@ -94,7 +94,7 @@ impl Files {
     ) -> Result<std::io::Result<()>, Refusal> {
         let (spool, start) = self.with(|state| {
             let (spool, start) = self.call_in(state, |replica| {
-                replica.begin_write(id, write, clock::now())
+                replica.by(write.author, |it| it.begin_write(id, write, clock::now()))
             })?;
             let spool = state
                 .spools

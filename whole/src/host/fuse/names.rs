@@ -6,7 +6,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuser::{Errno, Generation, INodeNo, ReplyEmpty, ReplyEntry, Request};
+use fuser::{
+    Errno, FileAttr, FileHandle, FopenFlags, Generation, INodeNo, ReplyCreate, ReplyEmpty,
+    ReplyEntry, Request,
+};
 use protocol::fault_injection;
 use replica::event::Subject;
 use replica::{Kind, NewMode, Place, Refusal, Replica, Stat};
@@ -23,9 +26,28 @@ use crate::shared::clock;
 /// The pid in a request of this process, which the container lacks.
 pub(super) const RUNTIME: u32 = 0;
 
+/// The kernel's reply with a file, which the request may open, too.
+pub(super) enum Made {
+    Entry(ReplyEntry),
+    Open(ReplyCreate),
+}
+
+impl Made {
+    /// The attributes hold for the time `attr_lasts`, and the name for the time `lasts`.
+    pub(super) fn send(self, attr: &FileAttr, attr_lasts: Duration, lasts: Duration) {
+        let (generation, flags) = (Generation(0), FopenFlags::FOPEN_KEEP_CACHE);
+        match self {
+            Made::Entry(reply) => reply.entry_with_ttls(&attr_lasts, &lasts, attr, generation),
+            Made::Open(reply) => {
+                reply.created_with_ttls(&attr_lasts, &lasts, attr, generation, FileHandle(0), flags)
+            }
+        }
+    }
+}
+
 /// The reply to a request for an entry.
 struct Entry {
-    reply: ReplyEntry,
+    reply: Made,
     inodes: Arc<Inodes>,
     ids: Ids,
 }
@@ -40,7 +62,10 @@ impl Entry {
             }
             // The kernel remembers an entry with the id 0 as a missing name.
             Ok(None) => self.send(&Stat::default(), lasts),
-            Err(errno) => self.reply.error(Errno::from_i32(errno)),
+            Err(errno) => match self.reply {
+                Made::Entry(reply) => reply.error(Errno::from_i32(errno)),
+                Made::Open(reply) => reply.error(Errno::from_i32(errno)),
+            },
         }
     }
 
@@ -49,12 +74,15 @@ impl Entry {
         self.inodes.refer(INodeNo(found.node.0));
         let stat = lock(&files.state).replica.stat(found.node);
         let stat = stat.unwrap_or(*found);
-        if matches!(stat.kind, Kind::File | Kind::Symlink) && !stat.is_provisional {
-            fault_injection::pause_point("slow-entry", 300);
-            let attr = attributes(&stat, self.ids);
-            (self.inodes).answer((request, self.reply), (&stat, &attr), lasts);
-        } else {
-            self.send(&stat, lasts);
+        match self.reply {
+            Made::Entry(reply)
+                if matches!(stat.kind, Kind::File | Kind::Symlink) && !stat.is_provisional =>
+            {
+                fault_injection::pause_point("slow-entry", 300);
+                let attr = attributes(&stat, self.ids);
+                (self.inodes).answer((request, reply), (&stat, &attr), lasts);
+            }
+            _ => self.send(&stat, lasts),
         }
     }
 
@@ -65,12 +93,12 @@ impl Entry {
             _ => lasts,
         };
         let (attr, attr_lasts) = of_entry(stat, self.ids);
-        (self.reply).entry_with_ttls(&attr_lasts, &lasts, &attr, Generation(0));
+        self.reply.send(&attr, attr_lasts, lasts);
     }
 }
 
 impl Server {
-    fn entry(&self, reply: ReplyEntry) -> Entry {
+    fn entry(&self, reply: Made) -> Entry {
         Entry {
             reply,
             inodes: Arc::clone(&self.inodes),
@@ -93,7 +121,7 @@ impl Server {
     }
 
     /// Answers an echo with a `file` that has so many `more_links` than in the replica.
-    fn answer_echo(&self, reply: ReplyEntry, file: Option<Subject>, more_links: u32) {
+    fn answer_echo(&self, reply: Made, file: Option<Subject>, more_links: u32) {
         let stat = file.map(|(node, kind)| {
             let made_up = Stat {
                 node,
@@ -121,6 +149,7 @@ impl Server {
         (parent, name): (INodeNo, &OsStr),
         reply: ReplyEntry,
     ) {
+        let reply = Made::Entry(reply);
         (self.files.stale).note_lookup(self.node(parent), name.as_bytes());
         let point = self.point(parent, name);
         if point.is_some() || self.files.points.stat(self.node(parent)).is_some() {
@@ -173,8 +202,10 @@ impl Server {
             .map(|place| (request.pid(), place));
         let (files, repeated, mut has_asked) =
             (Arc::clone(&self.files), Arc::clone(&self.repeated), false);
+        let author = files.actors.author(request.pid());
         let call = move |replica: &mut Replica| {
-            let result = call(replica, place.as_ref().map_err(Refusal::clone)?);
+            let place = place.as_ref().map_err(Refusal::clone)?;
+            let result = replica.by(author, |replica| call(replica, place));
             has_asked |= matches!(result, Err(Refusal::Await(_)));
             result.map(|value| (value, has_asked))
         };
@@ -200,7 +231,7 @@ impl Server {
         request: &Request,
         (parent, name): (INodeNo, &OsStr),
         (kind, mode, target): (Kind, NewMode, Vec<u8>),
-        reply: ReplyEntry,
+        reply: Made,
     ) {
         if let Some(part) = self.echo(request, parent, name) {
             return self.answer_echo(reply, part.made, 0);
@@ -230,7 +261,7 @@ impl Server {
         (parent, name): (INodeNo, &OsStr),
         reply: ReplyEntry,
     ) {
-        let (id, entry) = (self.node(ino), self.entry(reply));
+        let (id, entry) = (self.node(ino), self.entry(Made::Entry(reply)));
         self.files.actors.note(request.pid(), || None);
         self.name(
             (request, self.place(parent, name), false),

@@ -18,7 +18,7 @@ fn answer_write(reply: ReplyWrite, write: Write, result: Result<(), Refusal>) {
 impl Server {
     pub(super) fn take_write(
         &self,
-        id: NodeId,
+        (thread, id): (u32, NodeId),
         offset: u64,
         data: &[u8],
         (how, flags): (WriteFlags, OpenFlags),
@@ -30,6 +30,7 @@ impl Server {
             offset: (!is_append).then_some(offset),
             bytes: data.len() as u64,
             is_of_mapping,
+            author: self.files.actors.note(thread, || Some(id)),
         };
         if how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) {
             // The write is refused for the same reason.

@@ -17,18 +17,15 @@ use crate::host::calls::{Call, Verdict, error};
 use crate::shared::sockets::{Binding, Endpoint, Kind, Notice, Twin, abstract_address};
 use crate::shared::wire::Question;
 
-/// The ports that are given out for port 0. Home's kernel takes its own from below, so nobody waits for its consent.
-const FREE_PORTS: RangeInclusive<u16> = 61_000..=65_535;
-/// Attempts to find one that is free, after which the host's kernel chooses.
-const ATTEMPTS: u64 = 64;
+/// The ports that are given out for port 0, each range with the number of attempts. Both kernels take their own ports
+/// from the second range, so the first is likelier to be free.
+const FREE_PORTS: [(RangeInclusive<u16>, u64); 2] = [(61_000..=65_535, 8), (32_768..=60_999, 120)];
 
 pub(super) struct Bound {
     pub(super) binding: Binding,
     /// That of a Unix socket, with `O_PATH`.
     pub(super) file: Option<OwnedFd>,
     pub(super) is_listening: bool,
-    /// Whether the job has named the address, which others may want, too.
-    pub(super) is_named: bool,
 }
 
 impl Bound {
@@ -129,30 +126,18 @@ pub(super) fn binding(socket: &Socket, kind: Kind, at: Endpoint) -> Binding {
         is_v6_only: matches!(at, Endpoint::Internet(SocketAddr::V6(_)))
             && socket.only_v6().unwrap_or(false),
         at,
+        is_unnamed: false,
     }
 }
 
-/// Binds a socket to this address and a port that is free on both sides.
-fn bind_to_free_port(
-    socket: &Socket,
-    ip: IpAddr,
-    is_taken: impl Fn(u16) -> bool,
-) -> io::Result<()> {
-    let random = RandomState::new();
-    let port =
-        |attempt| FREE_PORTS.start() + (random.hash_one(attempt) % FREE_PORTS.len() as u64) as u16;
-    let ports = (0..ATTEMPTS).map(port).filter(|port| !is_taken(*port));
-    let mut results = ports
-        .chain([0])
-        .map(|port| socket.bind(&SocketAddr::new(ip, port).into()));
-    let is_in_use = |result: &io::Result<()>| {
-        result
-            .as_ref()
-            .is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
-    };
-    results
-        .find(|result| !is_in_use(result))
-        .unwrap_or(Err(error(libc::EADDRINUSE)))
+/// Returns random ports to try for port 0.
+fn candidates() -> impl Iterator<Item = u16> {
+    FREE_PORTS.into_iter().flat_map(|(ports, attempts)| {
+        let random = RandomState::new();
+        (0..attempts).map(move |attempt| {
+            ports.start() + (random.hash_one(attempt) % ports.len() as u64) as u16
+        })
+    })
 }
 
 impl Network {
@@ -165,10 +150,12 @@ impl Network {
                 continue;
             }
             let listen = bound.is_listening.then_some(Question::Listen(twin));
-            for question in [Question::Bind(twin, bound.binding.clone())]
-                .into_iter()
-                .chain(listen)
-            {
+            // Connections of the former twin may still have the port.
+            let binding = Binding {
+                is_unnamed: false,
+                ..bound.binding.clone()
+            };
+            for question in [Question::Bind(twin, binding)].into_iter().chain(listen) {
                 self.questions.ask(question, |_, _| ());
             }
         }
@@ -179,7 +166,7 @@ impl Network {
         call: &Call<'_>,
         socket: &Socket,
         kind: Kind,
-        at: SocketAddr,
+        mut at: SocketAddr,
     ) -> io::Result<Verdict> {
         if own_address(socket)?.port() != 0 {
             return Ok(Verdict::Proceed);
@@ -205,34 +192,26 @@ impl Network {
                 bind,
             );
         }
-        self.change(|table| {
-            if !ip.is_unspecified() && !table.addresses.is_local(ip) {
-                return Err(error(libc::EADDRNOTAVAIL));
+        if !ip.is_unspecified() && !self.is_local((ip, 0).into()) {
+            return Err(error(libc::EADDRNOTAVAIL));
+        }
+        let is_taken = |port| {
+            let has_it =
+                |it: &Bound| matches!(it.binding.at, Endpoint::Internet(at) if at.port() == port);
+            lock(&self.table).twins.bound.values().any(has_it)
+        };
+        for port in candidates().filter(|port| !is_taken(*port)) {
+            at.set_port(port);
+            let binding = Binding {
+                is_unnamed: true,
+                ..binding(socket, kind, Endpoint::Internet(at))
+            };
+            match self.bind_twin_first(call, socket, binding, || socket.bind(&at.into())) {
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+                result => return result,
             }
-            let ports = table
-                .twins
-                .bound
-                .values()
-                .filter_map(|bound| match bound.binding.at {
-                    Endpoint::Internet(at) => Some(at.port()),
-                    _ => None,
-                });
-            let taken = HashSet::from_iter(ports);
-            bind_to_free_port(socket, at.ip(), |port| taken.contains(&port))?;
-            let binding = binding(socket, kind, Endpoint::Internet(own_address(socket)?));
-            let twin = Twin::Bound(inode(socket)?);
-            table.twins.add(
-                socket,
-                Bound {
-                    binding: binding.clone(),
-                    file: None,
-                    is_listening: false,
-                    is_named: false,
-                },
-            )?;
-            self.questions.ask(Question::Bind(twin, binding), |_, _| ());
-            Ok(Verdict::Done)
-        })
+        }
+        Err(error(libc::EADDRINUSE))
     }
 
     pub(super) fn bind_abstract(
@@ -270,7 +249,6 @@ impl Network {
             binding,
             file: None,
             is_listening: false,
-            is_named: true,
         };
         call.await_result(&answer, false)
             .and_then(|answer| answer.map_err(error))
@@ -299,7 +277,7 @@ impl Network {
             .twins
             .bound
             .get(&inode)
-            .map(|bound| bound.is_named)
+            .map(|bound| !bound.binding.is_unnamed)
         else {
             return Ok(Verdict::Proceed);
         };

@@ -159,7 +159,6 @@ impl Network {
             binding: twins::binding(socket, kind, Endpoint::File(node)),
             file: Some(found.file),
             is_listening: true,
-            is_named: false,
         };
         self.change(|table| table.twins.add(socket, bound))?;
         self.announce_listener(twin, kind, node);

@@ -19,7 +19,7 @@ use replica::{Kind, Time, is_shown_xattr};
 use rustix::fs::{AtFlags, CWD, FallocateFlags, FileType, Mode, XattrFlags};
 
 use crate::shared::clock::timestamps;
-use crate::shared::entries::{conflict_names, kind_of, mtime};
+use crate::shared::entries::{kind_of, mtime, names_beside};
 
 /// What a replay has to tell.
 #[derive(Debug, Default)]
@@ -150,9 +150,14 @@ impl Replay<'_> {
     }
 
     /// Returns a name beside `path` that is free, or whose file `is_reused`.
-    fn beside(&self, path: &Path, is_reused: impl Fn(&Metadata) -> bool) -> io::Result<PathBuf> {
+    fn beside(
+        &self,
+        path: &Path,
+        word: &str,
+        is_reused: impl Fn(&Metadata) -> bool,
+    ) -> io::Result<PathBuf> {
         let name = path.file_name().unwrap_or_default();
-        conflict_names(name.as_bytes(), self.host)
+        names_beside(name.as_bytes(), word, self.host)
             .map(|name| path.with_file_name(name.as_os_str()))
             .find(|beside| find(beside).is_none_or(|meta| is_reused(&meta)))
             .ok_or(ErrorKind::AlreadyExists.into())
@@ -236,7 +241,7 @@ impl Replay<'_> {
         path: &Path,
         is_reused: impl Fn(&Metadata) -> bool,
     ) -> io::Result<PathBuf> {
-        let beside = self.beside(path, is_reused)?;
+        let beside = self.beside(path, "conflict", is_reused)?;
         self.report_conflict(path, &beside);
         self.diverted.push((path.to_owned(), beside.clone()));
         Ok(beside)
@@ -329,7 +334,17 @@ impl Replay<'_> {
             return Ok(None);
         }
         make_parent(path)?;
-        let own = match other.is_some() || needs_home {
+        let own = match other.is_some() {
+            _ if needs_home => {
+                let beside = self.beside(path, "fragments", |meta| is_complete(meta, outcome))?;
+                self.told.conflicts.push(format!(
+                    "{} has been changed both at home and by the job: {} has only what the job has written, and zeros for the rest",
+                    path.display(),
+                    beside.display()
+                ));
+                self.diverted.push((path.to_owned(), beside.clone()));
+                beside
+            }
             true => self.divert(path, |meta| is_complete(meta, outcome))?,
             false => path.to_owned(),
         };
@@ -340,14 +355,11 @@ impl Replay<'_> {
             }
             Kind::File => {
                 let mut options = File::options();
-                let mut file = options
+                let file = options
                     .write(true)
                     .create_new(true)
                     .mode(0o600)
                     .open(&own)?;
-                if needs_home && other.is_some_and(|meta| meta.is_file()) {
-                    io::copy(&mut File::open(path)?, &mut file)?;
-                }
                 self.write(&file, outcome, offset)?;
             }
             Kind::Directory => return fs::create_dir(&own).map(|()| Some(own)),
