@@ -2,6 +2,7 @@
 
 mod beside;
 mod confined;
+mod conflicts;
 mod crashes;
 mod detached;
 mod file_systems;
@@ -19,6 +20,7 @@ mod pid_files;
 mod results;
 mod scale;
 mod secrets;
+mod silence;
 mod tasks;
 mod terminal;
 mod there;

@@ -174,7 +174,7 @@ pub enum ToHost {
     },
     /// Answers [`ToHome::Shadow`].
     Shadows(Vec<Option<i32>>),
-    /// Answers [`ToHome::Ping`].
+    /// Answers [`ToHome::Ping`]. Home also sends it while it waits for the host, whose heartbeat then goes on.
     Pong,
     /// Asks for a sign of life.
     Ping,
@@ -264,7 +264,7 @@ pub enum ToHome {
     /// The directories that it has made for `--there`.
     Made(Vec<String>),
     Ping,
-    /// Answers [`ToHost::Ping`].
+    /// Answers [`ToHost::Ping`], and is the host's heartbeat.
     Pong,
     Handover(Handover),
     /// The detached job has ended with this status of waitpid(2).

@@ -4,7 +4,7 @@
 use std::sync::{Arc, mpsc};
 
 use replica::pid_file::{BYTES_MAX, PidFile, Purpose};
-use replica::{Kind, NodeId, Place, Refusal, Replica, SetAttr, Write};
+use replica::{ANYBODY, Author, Kind, NodeId, Place, Refusal, Replica, SetAttr, Write};
 use sys::thread::lock;
 
 use super::{Files, chunks};
@@ -53,7 +53,7 @@ impl Files {
             file.pids.clear();
         }
         if !file.pids.is_empty() || !former.pids.is_empty() {
-            self.store(id, &former, &file, write.offset)?;
+            self.store(id, &former, &file, (write.offset, write.author))?;
         }
         match file.pids.is_empty() {
             true => self.write_and_wait(id, write, data),
@@ -73,7 +73,7 @@ impl Files {
         let mut file = former.clone();
         self.add_pids(&mut file, purpose, thread);
         (file != former)
-            .then(|| self.store(id, &former, &file, Some(0)))
+            .then(|| self.store(id, &former, &file, (Some(0), self.actors.author(thread))))
             .unwrap_or(Ok(()))
     }
 
@@ -106,7 +106,7 @@ impl Files {
                 .filter_map(|(pid, _)| self.identify(*pid));
             self.translate(&mut file, processes.collect());
             // A file that cannot be written any more keeps the former ids.
-            let _ = (file != former).then(|| self.store(id, &former, &file, Some(0)));
+            let _ = (file != former).then(|| self.store(id, &former, &file, (Some(0), ANYBODY)));
         }
     }
 
@@ -167,13 +167,13 @@ impl Files {
         }
     }
 
-    /// Makes a `former` pid file this `file`, for a write at an `offset` or at the end.
+    /// Makes a `former` pid file this `file`, for a write of an `author` at an `offset` or at the end.
     fn store(
         &self,
         id: NodeId,
         former: &PidFile,
         file: &PidFile,
-        offset: Option<u64>,
+        (offset, author): (Option<u64>, Author),
     ) -> Result<(), Refusal> {
         let show = |file: &PidFile| {
             let shown = (!file.pids.is_empty()).then(|| file.clone());
@@ -186,6 +186,7 @@ impl Files {
             offset: appended.is_none().then_some(0),
             bytes: data.len() as u64,
             is_of_mapping: false,
+            author,
         };
         show(file);
         self.write_and_wait(id, write, data)
@@ -195,7 +196,7 @@ impl Files {
             ..SetAttr::default()
         };
         match after.len() < before.len() {
-            true => self.call(|replica| replica.set_attr(id, cut, clock::now()).map(drop)),
+            true => self.call(|replica| replica.by(author, |it| it.set_attr(id, cut, clock::now()).map(drop))),
             false => Ok(()),
         }
     }
