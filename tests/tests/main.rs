@@ -57,6 +57,7 @@ mod parallelism;
 mod peers;
 mod placement;
 mod planned_ends;
+mod privacy_rule;
 mod private_files;
 mod processors;
 mod programs;

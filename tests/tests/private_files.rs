@@ -1,5 +1,8 @@
-//! A host gets a private file only after the job has opened it, and gives it no name on its disk.
+//! A host gets a file ahead of the job only if the user has put it in play, and gives a private file no name on its disk.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use testbed::cluster::{Cluster, wait_for};
 
 /// Runs `script` in a project below a home directory that the host cannot enter. `secret BYTES FILE` makes a file that
@@ -8,7 +11,7 @@ fn in_project(cluster: &Cluster, script: &str) -> String {
     let top = cluster.directory().display();
     let before = format!(
         r#"set -e; umask 022; export HOME={top}/user; mkdir -p $HOME/project; chmod 700 $HOME; cd $HOME/project
-        secret() {{ {{ echo "word of $2"; head -c $1 /dev/urandom; }} > $2; }}
+        secret() {{ {{ echo "codeword of $2"; head -c $1 /dev/urandom; }} > $2; }}
         sent() {{
             mosexec --on n2 --lock --report -- "$@" > output 2> report || {{ cat report >&2; false; }}
             awk '$2 == "carried" {{ print $3 $4 }}' report | numfmt --from auto --suffix B | tr -d B
@@ -26,33 +29,104 @@ fn kept(cluster: &Cluster) -> String {
         || count("runs guests of") == count("has ended"),
         || host.log(),
     );
-    host.script("grep -rhao 'word of [a-z./_0-9]*' state | cut -c 9- | sort -u | xargs -r")
-        .ok()
+    host.script(
+        "grep -rhao 'codeword of [A-Za-z./_0-9]*' state | cut -c 13- | LC_ALL=C sort -u | xargs -r",
+    )
+    .ok()
+}
+
+/// Directories, from the project, in which no unread JSON file may cross. `linked` leads out of the project.
+const WITHHELD: &str = "../.ssh ../mail ../.tool ../.config/gh ../Documents ../other ../../media ignored local .git/hooks \
+    node_modules/package venv/lib secrets linked";
+
+/// Runs a job that reads six JSON files and six modules in `open`, in `library` and in each of [`WITHHELD`]. `start`
+/// runs the program `./read` on the host. Checks which other files home reads, and which the host stores.
+fn assert_prefetches_only_what_is_in_play(start: &str) {
+    let cluster = Cluster::of(2, "[guests]\nwhole = true");
+    let all = format!("open ../library {WITHHELD}");
+    let prepare = format!(
+        r#"git init -q . ; git init -q ../other; echo /ignored > .gitignore; echo local > .git/info/exclude
+        mkdir -m 700 ../.ssh ../mail; mkdir ../Pictures venv; ln -s ../Pictures linked; : > venv/pyvenv.cfg
+        for directory in {all}; do
+            mkdir -p $directory; secret 100 $directory/unread.json
+            for n in 1 2 3 4 5 6; do echo $directory > $directory/$n.json; done
+        done
+        for n in 1 2 3 4 5 6; do echo $n > ../library/$n.py; done; secret 100 ../library/unread.py
+        secret 100 open/credentials.json; secret 100 open/.env.json; secret 100 .env
+        cat > read <<'END'
+#!/usr/bin/python3
+import os, time
+while time.process_time() < 0.15: pass
+if os.environ["WAY"] == "tasks" and open("/proc/1/comm").read() != "homenode-init\n": exit(1)
+for name in ["open/%d.json", "../library/%d.py"] + [it + "/%d.json" for it in "../library {WITHHELD}".split()]:
+    for n in range(1, 7): open(name % n).read()
+open(".env", "rb").read(); import argparse; print("read")
+END
+        chmod +x read; sleep 1.1"#
+    );
+    in_project(&cluster, &prepare);
+    let project = cluster.directory().join("user/project");
+    let reads = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC).expect("inotify");
+    let watch = |directory| {
+        let watch = reads.add_watch(&project.join(directory), AddWatchFlags::IN_ACCESS);
+        (watch.expect("a watch"), directory)
+    };
+    let directories = BTreeMap::from_iter(all.split_whitespace().map(watch));
+    let job = format!("{start}; mosctl containers --end > /dev/null");
+    assert_eq!(in_project(&cluster, &job), "read\n");
+    let in_play = "../library/unread.py open/unread.json";
+    assert_eq!(kept(&cluster).trim_end(), in_play);
+    // A private file would cross without being stored.
+    let unread = std::iter::from_fn(|| reads.read_events().ok())
+        .flatten()
+        .filter(|event| !event.mask.contains(AddWatchFlags::IN_ISDIR))
+        .filter_map(|event| Some((directories[&event.wd], event.name?.into_string().ok()?)))
+        .filter(|(_, name)| !name.starts_with(char::is_numeric))
+        .map(|(directory, name)| format!("{directory}/{name}"));
+    assert_eq!(
+        Vec::from_iter(BTreeSet::from_iter(unread)).join(" "),
+        in_play
+    );
 }
 
 #[test]
 fn private_neighbours_of_a_file_are_not_prefetched() {
+    assert_prefetches_only_what_is_in_play("WAY=ordinary mosexec --on n2 --lock ./read");
+}
+
+#[test]
+fn a_whole_job_prefetches_only_what_is_in_play() {
+    assert_prefetches_only_what_is_in_play("WAY=whole mosexec --whole --on n2 ./read");
+}
+
+#[test]
+fn a_task_prefetches_only_what_is_in_play() {
+    assert_prefetches_only_what_is_in_play(
+        "WAY=tasks mosexec --tasks --spare-home --linger 0 sh -c 'until ./read; do :; done'",
+    );
+}
+
+#[test]
+fn a_document_that_an_earlier_run_has_read_is_not_sent_ahead() {
     let cluster = Cluster::of(2, "");
-    let script = r#"mkdir -m 700 ../.ssh ../mail; mkdir ../.tool open
-        for directory in ../.ssh ../mail ../.tool open; do
-            for n in $(seq 20); do secret 40k $directory/$n; done; for name in a b c d e f; do echo > $directory/$name
-            done
-        done
-        chmod 600 ../.ssh/1; sleep 1.1
-        for directory in open ../.ssh ../mail ../.tool; do
-            HOMENODE_CACHE= sent sh -c 'for name in a b c d e f; do read line < $0/$name; sleep 0.05; done' $directory
-        done"#;
-    let sent = in_project(&cluster, script);
-    let kept = kept(&cluster);
-    assert!(kept.contains("open/") && !kept.contains("../"), "{kept}");
-    let sent = Vec::from_iter(
-        sent.lines()
-            .map(|bytes| bytes.parse::<u64>().expect("bytes")),
-    );
-    assert!(
-        sent[1..].iter().all(|bytes| bytes + 100_000 < sent[0]),
-        "{sent:?}"
-    );
+    let script = r#"git init -q .; mkdir ../Documents
+        job() { NAMES=$1 sent python3 -c 'import os; [open(it).read() for it in os.environ["NAMES"].split()]; import argparse'; }
+        echo > ../Documents/notes; echo > notes; sleep 1.1; job '../Documents/notes notes'
+        secret 100 ../Documents/notes; secret 100 notes; sleep 1.1; job ''"#;
+    in_project(&cluster, script);
+    assert_eq!(kept(&cluster), "notes\n");
+}
+
+#[test]
+fn each_job_of_a_container_has_its_present_project_and_rules() {
+    let cluster = Cluster::of(2, "[guests]\nwhole = true");
+    let script = r#"git init -q .; mkdir early late
+        for directory in early late; do echo > $directory/read.txt; secret 100 $directory/unread.txt; done
+        job() { mosexec --whole --on n2 sh -c "$1; python3 -c 'import argparse'" > /dev/null; }
+        (cd ..; job 'ls project/*'); job 'cat early/read.txt'
+        echo late > .gitignore; job 'cat late/read.txt'; mosctl containers --end"#;
+    in_project(&cluster, script);
+    assert_eq!(kept(&cluster), "early/unread.txt\n");
 }
 
 #[test]
@@ -105,6 +179,6 @@ maps = [mmap.mmap(os.open(name, os.O_RDONLY), 0, mmap.MAP_PRIVATE, mmap.PROT_REA
 print(flush=True); sys.stdin.read(); print(maps[0].readline().decode(), end="")' < input > output &
         exec 3> input; until [ -s output ]; do kill -0 $!; sleep 0.05; done
         migrate $! n2 > /dev/null; exec 3>&-; wait $!; cat output"#;
-    assert_eq!(in_project(&cluster, script), "\nword of closed\n");
+    assert_eq!(in_project(&cluster, script), "\ncodeword of closed\n");
     assert_eq!(kept(&cluster), "open\n");
 }

@@ -19,9 +19,9 @@ use tempfile::{NamedTempFile, TempPath};
 
 /// Names the directory for a user's jobs at home; empty: none.
 pub const VARIABLE: &str = "HOMENODE_CACHE";
-/// A file that says that no entry is of a release that cached private files. It lies beside the partitions, where
-/// nothing is evicted.
-const PURGED: &str = "purged";
+/// A file that says that no entry is of a release with a wider [rule](crate::privacy). It lies beside the partitions,
+/// where nothing is evicted.
+const PURGED: &str = "purged-2";
 /// Bytes of its file system that a cache leaves to others.
 const SPARED_BYTES: u64 = 256 << 20;
 /// Part of the limit that may be added before the oldest entries are evicted, and that one entry may take.
@@ -317,7 +317,7 @@ pub fn trim(root: &Path, bytes_max: u64) {
 }
 
 /// Removes the entries of all partitions in `root`, unless that has been done: earlier releases have cached private
-/// files. Subdirectories stay, since they hold saved changes.
+/// and unread files. Subdirectories stay, since they hold saved changes.
 ///
 /// # Errors
 /// An entry may be left, so the next call begins again.

@@ -18,7 +18,7 @@
 //! | `lacks.rs` | what a node can lack, with the remedy |
 //! | `compilers.rs` | which file a compiler works on |
 //! | `listen.rs` | listening to other nodes |
-//! | `privacy.rs` | which files a host gets only on demand, and never keeps |
+//! | `privacy.rs` | which files a host may get ahead of a job, and which it may keep |
 //! | `probes.rs` | what the daemons know of a silent host |
 //! | `history.rs` | what programs have used the last time |
 //! | `watches.rs` | watching home's files, within the user's limits |

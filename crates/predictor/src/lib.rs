@@ -118,15 +118,14 @@ impl Predictor {
         let end = run.read.end + bytes.min(AHEAD_BYTES_MAX.max(2 * unit)) / CHUNK_BYTES;
         if bytes >= unit && start < end {
             run.planned = end;
-            self.queue((id, file), start * CHUNK_BYTES..end * CHUNK_BYTES);
+            self.expect((id, file), start * CHUNK_BYTES..end * CHUNK_BYTES);
         }
     }
 
     /// Records that a program is about to read this `range` of a file.
-    pub fn expect(&mut self, tree: &dyn Tree, id: Id, range: Range<u64>) {
-        if let Some(file) = tree.file(id).filter(|file| file.may_be_guessed) {
-            self.queue((id, file), range);
-        }
+    pub fn expect(&mut self, (id, file): (Id, File), range: Range<u64>) {
+        let indices = range.start / CHUNK_BYTES..range.end.min(file.size).div_ceil(CHUNK_BYTES);
+        self.likely.extend(indices.map(|index| (id, index)));
     }
 
     /// Records that home has answered [`Tree::ask`], or has refused the listing.
@@ -151,7 +150,9 @@ impl Predictor {
             && (self.plans.is_empty() || self.sweep.pays())
             && let Some((id, bytes)) = self.sweep.next(&mut Indexed(&mut self.index, tree))
         {
-            self.expect(tree, id, 0..bytes);
+            if let Some(file) = tree.file(id).filter(|file| file.may_be_guessed) {
+                self.expect((id, file), 0..bytes);
+            }
         }
         self.likely.pop_front().or_else(|| self.plans.take())
     }
@@ -161,11 +162,6 @@ impl Predictor {
         if self.notes > NOTES_MAX {
             *self = Predictor::default();
         }
-    }
-
-    fn queue(&mut self, (id, file): (Id, File), range: Range<u64>) {
-        let indices = range.start / CHUNK_BYTES..range.end.min(file.size).div_ceil(CHUNK_BYTES);
-        self.likely.extend(indices.map(|index| (id, index)));
     }
 
     fn plan_neighbours(&mut self, tree: &mut dyn Tree, (id, file): (Id, File), unit: u64) {

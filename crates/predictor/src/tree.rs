@@ -16,7 +16,7 @@ pub struct File {
     pub is_executable: bool,
     /// Stands for its content.
     pub version: u64,
-    /// Whether it may be fetched before the job has begun to read it. A private file may not.
+    /// Whether it may be fetched before the job has begun to read it. Home decides that.
     pub may_be_guessed: bool,
 }
 

@@ -106,6 +106,8 @@ pub struct Attr {
     pub seal: Seal,
     /// Whether home sends its content only to a call that waits, and the host keeps none of it.
     pub is_private: bool,
+    /// Whether the host may prefetch its content. Home checks that again.
+    pub is_prefetched: bool,
     /// Id of the mount: no link or rename leads from one to another. An id is never used again.
     pub mount: u64,
     /// Tells contents apart where device, inode number, size and times cannot.

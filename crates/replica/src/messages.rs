@@ -89,6 +89,8 @@ pub enum Update {
     Created(NodeId, u64),
     /// A file that an attempt has created has got this mode.
     NewMode(NodeId, u16),
+    /// These files may be prefetched from now on: a job has begun to work in their project.
+    Prefetched(Vec<NodeId>),
     /// Home keeps a file that the job has written and then removed. It has this mtime there.
     Spared(NodeId, Time),
     /// A change of this file in the present batch has failed. The replica keeps the job's version.

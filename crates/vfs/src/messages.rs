@@ -75,6 +75,8 @@ pub struct Inode {
     pub is_open: bool,
     /// It is a regular file whose content and digest a host gets only after an open, and keeps only in memory.
     pub is_private: bool,
+    /// It is a regular file whose content a host may get before a guest opens it.
+    pub is_prefetched: bool,
     /// Its attributes, if they are delegated.
     pub attrs: Option<Attrs>,
 }

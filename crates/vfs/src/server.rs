@@ -177,21 +177,16 @@ impl<F: FileSystem> Server<F> {
     }
 
     /// The same for a path that no guest of `host` has asked for. Returns the file if its content may be prefetched. Of
-    /// a private one the host gets only the attributes.
+    /// a private file the host gets only the attributes. Of another it gets the digest, to find its copy in the cache.
     fn grant_ahead(&mut self, host: HostId, want: &Want) -> Option<DelegationId> {
         let id = self.grant_way(host, &want.path, want.need)?;
-        let need = match self.is_private(id) {
+        let need = match self.inode(id)?.is_private {
             true => Need::Attrs,
             false => want.need,
         };
         self.complete(id, need);
         self.send(host, id);
-        let is_file = matches!(self.inode(id)?.kind, Kind::File { .. });
-        (is_file && need == Need::Open).then_some(id)
-    }
-
-    fn is_private(&self, id: DelegationId) -> bool {
-        self.inode(id).is_some_and(|inode| inode.is_private)
+        (self.inode(id)?.is_prefetched && need == Need::Open).then_some(id)
     }
 
     /// Grants the components of a path, but does not [complete](Self::complete) the last one, which is returned.

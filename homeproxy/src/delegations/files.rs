@@ -18,7 +18,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use image::process_state::mapped_files::{self, Digests};
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, Whence, access, geteuid, lseek};
-use node::privacy::Privacy;
+use node::privacy::{Exposure, Privacy};
 use node::watches::{Events, Watch};
 use sys::limits;
 use vfs::attrs::{Attrs, MASK};
@@ -266,9 +266,9 @@ impl Files {
         })
     }
 
-    /// Whether the regular file of delegation `id`, which has this canonical `path`, is private. That takes no system
-    /// call if it is delegated by its path, since the directories above it are watched then.
-    fn is_private(&self, id: DelegationId, path: &Path) -> bool {
+    /// Marks the regular `file` of delegation `id`, which has this canonical `path`, with its exposure. The modes take
+    /// no system call if it is delegated by its path, since the directories above it are watched then.
+    fn expose(&self, file: &mut Inode, id: DelegationId, path: &Path) {
         let mode_of = |directory: &Path| {
             let now = || link_attrs(&c_path(directory.as_os_str().as_bytes())?).ok();
             let known = self.directory_modes.get(directory.as_os_str()).copied();
@@ -276,8 +276,11 @@ impl Files {
         };
         let own = self.watched.get(&id).map_or(0, |of| of.attrs.mode());
         let above = path.ancestors().skip(1).map(mode_of);
-        self.privacy
-            .is_private(path, std::iter::once(own).chain(above))
+        let exposure = self
+            .privacy
+            .exposure(path, std::iter::once(own).chain(above));
+        file.is_private = exposure == Exposure::Private;
+        file.is_prefetched = exposure == Exposure::Prefetched;
     }
 
     /// Watches a file, and then has `check` finish its examination.
@@ -316,6 +319,7 @@ impl Files {
             is_open,
             // Until its path shows otherwise.
             is_private: attrs.kind() == libc::S_IFREG,
+            is_prefetched: false,
             attrs: None,
         })
     }
@@ -387,7 +391,7 @@ impl Files {
         path: Option<&Path>,
     ) -> Option<Inode> {
         let mut inode = self.add_regular(id, link_to(theirs)?, attrs, |_, _| true)?;
-        inode.is_private = path.is_none_or(|path| self.is_private(id, path));
+        path.inspect(|path| self.expose(&mut inode, id, path));
         if attrs.size() > DATA_MAX {
             inode.kind = regular(self.watched.get(&id)?.attrs, self.content(id).0);
         }
@@ -433,6 +437,7 @@ impl Files {
             is_executable: false,
             is_open: false,
             is_private: false,
+            is_prefetched: false,
             attrs: None,
         })
     }
@@ -569,7 +574,7 @@ impl FileSystem for Files {
             _ => return None,
         };
         if let Some(file) = inode.as_mut().filter(|inode| inode.is_private) {
-            file.is_private = self.is_private(id, OsStr::from_bytes(canonical).as_ref());
+            self.expose(file, id, OsStr::from_bytes(canonical).as_ref());
         }
         self.count += 1;
         self.network.extend(on_network.map(|known| (id, known)));

@@ -27,6 +27,6 @@ fn private_files_cross_only_when_they_are_read_and_are_never_cached() {
     );
     assert_eq!(
         cluster.node(2).script(&search).ok(),
-        "mark open\nmark public/near.txt\nmark public/read.txt\n"
+        "mark open\nmark public/read.txt\n"
     );
 }

@@ -25,7 +25,7 @@ pub(super) struct Sent {
 /// `None`: the user has no cache, or a confined deputy may not use it.
 fn record(setup: &Setup) -> Option<(Histories, [u8; 32])> {
     setup.confined.is_none().then_some(())?;
-    let key = blake3::derive_key("homenode: contents sent to a host", setup.host.as_bytes());
+    let key = blake3::derive_key("homenode: contents sent to a host 2", setup.host.as_bytes());
     Some((Histories::open(&node::cache::of_user()?)?, key))
 }
 

@@ -318,6 +318,7 @@ impl Replica {
             denied: Denied::default(),
             seal: Seal::None,
             is_private: false,
+            is_prefetched: true,
             mount: parent.mount,
             token: 0,
             device: parent.device,

@@ -54,6 +54,11 @@ impl Replica {
                 node.into_iter()
                     .for_each(|node| node.edit().ino_at_home = Some(ino));
             }
+            Update::Prefetched(ids) => {
+                for id in ids {
+                    _ = self.node_mut(id).map(|node| node.attr.is_prefetched = true);
+                }
+            }
             Update::NewMode(id, mode) => self.learn_mode(id, mode),
             Update::Spared(id, mtime) => {
                 let node = self.nodes.get_mut(&id);

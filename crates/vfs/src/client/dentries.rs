@@ -219,6 +219,7 @@ mod tests {
             is_executable: true,
             is_open: false,
             is_private: false,
+            is_prefetched: false,
             attrs: None,
         };
         let directory = Delegation {

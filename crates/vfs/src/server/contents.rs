@@ -40,7 +40,7 @@ impl<F: FileSystem> Server<F> {
             .is_some_and(|predictor| predictor.expects_type(name))
     }
 
-    /// Grants `host` a file with its content, unless that is private. What another host has got is offered only as far
+    /// Grants `host` a file with its content, if that may be prefetched. What another host has got is offered only as far
     /// as files with its ending have proved to be shared.
     pub(super) fn offer_file(&mut self, host: HostId, id: DelegationId) {
         let Some((at, Kind::File { content, .. })) = self
@@ -50,7 +50,7 @@ impl<F: FileSystem> Server<F> {
             return;
         };
         let (at, is_new) = (at.to_vec(), *content == Content::Unexamined);
-        if !self.is_private(id)
+        if self.inode(id).is_some_and(|inode| inode.is_prefetched)
             && self.files.is_readable(id)
             && (is_new || self.is_held_by_other(host, id) && self.trail.take_allowance(&at))
         {
@@ -150,7 +150,7 @@ impl<F: FileSystem> Tree for Delegated<'_, F> {
             size,
             is_executable: inode.is_executable,
             version: id.0,
-            may_be_guessed: size <= DATA_MAX && !inode.is_private,
+            may_be_guessed: size <= DATA_MAX && inode.is_prefetched,
         })
     }
 

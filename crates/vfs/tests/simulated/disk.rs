@@ -156,11 +156,12 @@ impl Disk {
         self.watched.insert(id, number);
         self.open.insert(id, number);
         Inode {
-            kind,
             is_executable: true,
             is_open: true,
             is_private: false,
+            is_prefetched: matches!(kind, Kind::File { .. }),
             attrs: None,
+            kind,
         }
     }
 }

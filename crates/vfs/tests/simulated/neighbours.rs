@@ -172,6 +172,7 @@ impl Simulation {
                 is_executable: false,
                 is_open: false,
                 is_private: false,
+                is_prefetched: false,
                 attrs: None,
             };
             let room = PIPE_BYTES.saturating_sub(process.unread?);

@@ -134,6 +134,7 @@ impl Simulation {
             is_executable: false,
             is_open: false,
             is_private: false,
+            is_prefetched: false,
             attrs,
         };
         self.server.grant_open(self.number, |_, _| Some(inode))

@@ -1,21 +1,40 @@
-//! What a host is denied: [private](node::privacy) files that no call waits for, and all that `--confine` forbids.
+//! What a host is denied: files that no call waits for, by [one rule](node::privacy), and all that `--confine` forbids.
 //! Landlock enforces the latter for content and names, and the mirror for attributes and sockets.
 
 use confine::hints::{Denial, Layout};
 use node::api::job_setup::Right;
-use replica::{Denied, Kind, NodeId};
+use node::privacy::Exposure;
+use replica::{Denied, Kind, NodeId, Update};
 use rustix::io::{Errno, Result};
 
 use super::{DEPTH_MAX, Mirror};
 
 impl Mirror {
-    /// Records the project of a job that works in `directory` with this `umask`.
+    /// Records the project of a job that works in `directory` with this `umask`. The replica may know files of a
+    /// new project already, and hears which of those it may prefetch now.
     pub(crate) fn add_project(&mut self, directory: &std::path::Path, umask: u32) {
-        self.privacy.add_project(directory, umask);
+        let Some(top) = self.privacy.add_project(directory, umask) else {
+            return;
+        };
+        let listings = self
+            .nodes
+            .iter()
+            .filter_map(|(id, it)| Some((id, it.listing.as_ref()?)));
+        let ids = listings
+            .filter(|(dir, listing)| {
+                !listing.entries.is_empty() && self.path(**dir).starts_with(&top)
+            })
+            .flat_map(|(_, listing)| listing.entries.values().flatten().copied());
+        let ids = Vec::from_iter(ids.filter(|id| self.exposure(*id) == Exposure::Prefetched));
+        (self.updates).extend(ids.chunks(4096).map(|ids| Update::Prefetched(ids.to_vec())));
     }
 
-    /// Whether a file is private under each name that the replica knows it by.
     pub(super) fn is_private(&self, id: NodeId) -> bool {
+        self.exposure(id) == Exposure::Private
+    }
+
+    /// Judges a file by the most open of the names that the replica knows it by.
+    pub(super) fn exposure(&self, id: NodeId) -> Exposure {
         let mode = |known: &super::Known| {
             u32::from(known.mode)
                 | if known.listing.is_some() {
@@ -25,23 +44,22 @@ impl Mirror {
                 }
         };
         let Ok(known) = self.known(id) else {
-            return true;
+            return Exposure::Private;
         };
-        let is_private = |place: &replica::Place| {
+        let exposure = |place: &replica::Place| {
             let parent = |dir: &&super::Known| {
                 self.nodes
                     .get(&dir.names.last().or(dir.former.as_ref())?.dir)
             };
             let above = std::iter::successors(self.nodes.get(&place.dir), parent);
-            self.privacy.is_private(
+            self.privacy.exposure(
                 &self.path_at(place),
                 std::iter::once(known).chain(above).map(mode),
             )
         };
-        match &known.names[..] {
-            [] => known.former.as_ref().is_some_and(is_private),
-            names => names.iter().all(is_private),
-        }
+        (known.names.iter().map(exposure).max())
+            .or_else(|| known.former.as_ref().map(exposure))
+            .unwrap_or(Exposure::OnDemand)
     }
 
     /// Returns what the job may not do with a file, by the name that it has got last.

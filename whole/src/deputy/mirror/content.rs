@@ -3,10 +3,12 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use foldhash::{HashMap, HashSet};
+use node::privacy::Exposure;
 use replica::{CHUNK_BYTES, Kind, NodeId};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::{Errno, Result};
@@ -30,7 +32,7 @@ pub(super) struct Readers {
     /// Those that home has just made or written, with `O_PATH`. It is likely to replace them again, and a job may open
     /// one before it hears of that.
     fresh: VecDeque<(NodeId, Instant, OwnedFd)>,
-    /// The private files that a call has waited for.
+    /// The files that a call has waited for, of those that are not prefetched.
     demanded: HashSet<NodeId>,
 }
 
@@ -115,17 +117,19 @@ impl Mirror {
         })
     }
 
-    /// Returns a file that the replica reads. A private one is refused until a call has waited for a part of it.
+    /// Returns a file that the replica reads. A file that may not be prefetched is refused until a call has waited for
+    /// a part of it.
     pub(super) fn reader(
         &mut self,
         id: NodeId,
-        is_private: bool,
+        exposure: Exposure,
         is_awaited: bool,
     ) -> Result<Arc<File>> {
-        if is_private && is_awaited {
-            self.readers.demanded.insert(id);
-        } else if is_private && !self.readers.demanded.contains(&id) {
-            return Err(Errno::PERM);
+        if exposure != Exposure::Prefetched && !self.readers.demanded.contains(&id) {
+            if !is_awaited && (exposure == Exposure::Private || !self.is_program(id)) {
+                return Err(Errno::PERM);
+            }
+            self.readers.demanded.extend(is_awaited.then_some(id));
         }
         if let Some(file) = self.readers.kept.get(&id).or(self.readers.recent.get(&id)) {
             return Ok(Arc::clone(file));
@@ -135,6 +139,14 @@ impl Mirror {
             self.readers.recent.insert(id, Arc::clone(&file));
         }
         Ok(file)
+    }
+
+    /// Whether a file is an ELF program: code that no name shows. A core dump is not executable.
+    fn is_program(&mut self, id: NodeId) -> bool {
+        let mut magic = [0; 4];
+        self.known(id).is_ok_and(|known| known.mode & 0o111 != 0)
+            && (self.open_to_read(id)).is_ok_and(|file| file.read_exact_at(&mut magic, 0).is_ok())
+            && magic == object::elf::ELFMAG
     }
 
     /// Holds the files open that the container's processes have open, and no others.

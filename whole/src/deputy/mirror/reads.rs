@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::time::ClockId;
+use node::privacy::Exposure;
 use replica::{CHUNK_BYTES, NodeId, Time};
 use rustix::io::Result;
 
@@ -109,8 +110,8 @@ impl Mirror {
         index: u64,
         is_awaited: bool,
     ) -> Result<Reading> {
-        let is_private = self.is_private(id);
-        let file = self.reader(id, is_private, is_awaited)?;
+        let exposure = self.exposure(id);
+        let file = self.reader(id, exposure, is_awaited)?;
         let status = self.mounts.status_of(&*file)?;
         let is_named = !self.known(id)?.names.is_empty() && status.nlink > 0;
         if is_named {
@@ -125,7 +126,7 @@ impl Mirror {
             has_true_version: self.has_true_version(id),
             trust: is_named.then(|| self.judge(id, &file)),
             file,
-            is_private,
+            is_private: exposure == Exposure::Private,
             revision: Revision::of(self.known(id)?),
         })
     }

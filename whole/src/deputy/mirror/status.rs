@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
+use node::privacy::Exposure;
 use replica::{
     Attr, Found, Kind, Name, NodeId, Ownership, Seal, Time, Xattrs, acl, is_shown_xattr,
 };
@@ -268,13 +269,15 @@ impl Mirror {
         let Identity {
             mount, device, ino, ..
         } = status.identity;
+        let exposure = self.exposure(id);
         let attr = Attr {
             kind,
             mode: status.mode,
             ownership,
             denied: self.denied(id),
             seal: status.seal,
-            is_private: self.is_private(id),
+            is_private: exposure == Exposure::Private,
+            is_prefetched: exposure == Exposure::Prefetched,
             mount,
             token,
             device,

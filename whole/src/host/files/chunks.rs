@@ -385,7 +385,7 @@ pub(crate) fn arrive(files: &Arc<Files>, (id, index): ChunkId, chunk: Result<Chu
         files.chunks.prefetch_due.notify_one();
     }
     drop(fetches);
-    // Home withholds a private file until it hears of a call. One that has come meanwhile asks again.
+    // Home may withhold a file until it hears of a call. One that has come meanwhile asks again.
     let answer = chunk.err().filter(|_| fetch.is_awaited).map_or(Ok(()), Err);
     fetch.calls.into_iter().for_each(|call| call(files, answer));
 }

@@ -70,8 +70,10 @@ fn run(files: &Arc<Files>) {
                 Hint::Read((id, _)) if lock(&files.state).replica.has_spool(id) => {}
                 Hint::Read((id, index)) => predictor.note_read(&mut tree, (Id(id.0), index), unit),
                 Hint::Likely(id, ranges) => {
-                    for range in ranges {
-                        predictor.expect(&tree, Id(id.0), range);
+                    if let Some(file) = of_program(&lock(&files.state).replica, id) {
+                        for range in ranges {
+                            predictor.expect((Id(id.0), file), range);
+                        }
                     }
                 }
                 Hint::Listed(dir) => predictor.note_listed(Id(dir.0)),
@@ -117,7 +119,13 @@ fn fetch(files: &Files, chunk: ChunkId) {
 fn program(replica: &Replica, id: NodeId) -> Option<File> {
     let name = replica.place(id)?.name.as_os_str().to_string_lossy();
     let is_library = name.ends_with(".so") || name.contains(".so.");
-    describe(replica, id).filter(|file| file.may_be_guessed && (file.is_executable || is_library))
+    of_program(replica, id).filter(|file| file.is_executable || is_library)
+}
+
+/// Describes a file that a program needs, unless home is sure to refuse it. Home recognises programs by their content.
+fn of_program(replica: &Replica, id: NodeId) -> Option<File> {
+    describe(replica, id)
+        .filter(|_| replica.attr(id).is_ok_and(|attr| !attr.is_private) && !replica.has_spool(id))
 }
 
 fn describe(replica: &Replica, id: NodeId) -> Option<File> {
@@ -130,7 +138,7 @@ fn describe(replica: &Replica, id: NodeId) -> Option<File> {
         size: version.size,
         is_executable: attr.mode & 0o111 != 0,
         version: FixedState::default().hash_one(version),
-        may_be_guessed: !attr.is_private && !replica.has_spool(id),
+        may_be_guessed: attr.is_prefetched && !replica.has_spool(id),
     })
 }
 
