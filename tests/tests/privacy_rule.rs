@@ -1,6 +1,7 @@
 //! Which files may be prefetched, and which are private: the rule itself, and its agreement with git.
 
-use std::os::unix::fs::MetadataExt;
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -19,7 +20,7 @@ impl Home {
     fn after(script: &str) -> Home {
         let top = tempfile::tempdir().expect("a directory");
         let home = Home(top.path().canonicalize().expect("a path").join("user"), top);
-        std::fs::create_dir(&home.0).expect("a directory");
+        fs::create_dir(&home.0).expect("a directory");
         home.run(&format!("chmod 755 ..; {script}"));
         home
     }
@@ -177,4 +178,64 @@ fn rules_that_cannot_be_read_ignore_everything() {
         let home = Home::after(&format!("git init -q app; mkdir app/a; {damage}"));
         home.assert("app", OnDemand, "app/a/a.txt");
     }
+}
+
+/// Makes these files below a closed home directory. Returns those that are private for a job in `directory` with
+/// this `umask`.
+fn private(files: &[(&str, u32)], directory: &str, umask: u32) -> String {
+    let home = tempfile::tempdir().expect("a file of our own");
+    let top = home.path().canonicalize().expect("a file of our own");
+    fs::set_permissions(&top, PermissionsExt::from_mode(0o700)).expect("a file of our own");
+    for (name, mode) in files {
+        match name.ends_with('/') {
+            true => fs::create_dir(top.join(name)).expect("a file of our own"),
+            false => fs::write(top.join(name), "").expect("a file of our own"),
+        }
+        fs::set_permissions(top.join(name), PermissionsExt::from_mode(*mode))
+            .expect("a file of our own");
+    }
+    let mut privacy = Privacy::of_home(&top);
+    privacy.add_project(&top.join(directory), umask);
+    let names = files.iter().map(|(name, _)| *name);
+    let names = names.filter(|name| !name.ends_with('/'));
+    Vec::from_iter(names.filter(|name| privacy.is_private_now(&top.join(name)))).join(" ")
+}
+
+#[test]
+fn modes_and_places_in_the_home_directory_make_files_private() {
+    let files = [
+        (".netrc", 0o644),
+        (".cargo/", 0o755),
+        (".cargo/credentials", 0o644),
+        (".cargo/bin/", 0o755),
+        (".cargo/bin/cargo", 0o755),
+        ("docs/", 0o755),
+        ("docs/open", 0o644),
+        ("docs/key", 0o640),
+        ("mail/", 0o700),
+        ("mail/new/", 0o755),
+        ("mail/new/1", 0o644),
+    ];
+    for directory in ["", "docs", ".cargo"] {
+        assert_eq!(
+            private(&files, directory, 0o022),
+            ".netrc .cargo/credentials docs/key mail/new/1"
+        );
+    }
+}
+
+#[test]
+fn only_modes_within_the_project_count_and_none_under_a_closing_umask() {
+    let files = [
+        ("work/", 0o700),
+        ("work/notes", 0o644),
+        ("work/app/", 0o700),
+        ("work/app/.git/", 0o755),
+        ("work/app/Makefile", 0o644),
+        ("work/app/key", 0o600),
+        ("work/app/src/", 0o755),
+    ];
+    let of_umask = |umask| private(&files, "work/app/src", umask);
+    assert_eq!(of_umask(0o022), "work/notes work/app/key");
+    assert_eq!(of_umask(0o077), "work/notes");
 }
