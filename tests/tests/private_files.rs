@@ -130,6 +130,16 @@ fn each_job_of_a_container_has_its_present_project_and_rules() {
 }
 
 #[test]
+fn an_interpreter_outside_the_project_is_prefetched_only_if_it_is_a_program() {
+    let cluster = Cluster::of(2, "[guests]\nwhole = true");
+    let script = r##"mkdir ../tools; cd ../tools; secret 9 text; secret 9 program; cat /bin/true program > joined
+        mv joined program; chmod +x *; for name in text program; do echo "#!$PWD/$name" > ../project/$name; done; cd ../project
+        mosexec --whole --on n2 sh -c 'cat text program; python3 -c "import argparse"'; mosctl containers --end"##;
+    in_project(&cluster, script);
+    assert_eq!(kept(&cluster), "program\n");
+}
+
+#[test]
 fn a_key_that_an_earlier_run_has_read_is_not_sent_ahead() {
     let cluster = Cluster::of(2, "");
     let script = r#"mkdir -m 700 ../.ssh; echo > ../.ssh/config; secret 1000k ../.ssh/key; chmod 600 ../.ssh/key
