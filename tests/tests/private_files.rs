@@ -1,4 +1,4 @@
-//! A host gets a file ahead of the job only if the user has put it in play, and gives a private file no name on its disk.
+//! A host gets a file ahead of the job only if the user has put it in play, and stores no private file.
 
 use std::collections::{BTreeMap, BTreeSet};
 

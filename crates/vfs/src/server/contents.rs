@@ -40,8 +40,8 @@ impl<F: FileSystem> Server<F> {
             .is_some_and(|predictor| predictor.expects_type(name))
     }
 
-    /// Grants `host` a file with its content, if that may be prefetched. What another host has got is offered only as far
-    /// as files with its ending have proved to be shared.
+    /// Grants `host` a file with its content, if that may be prefetched. What another host has got is offered only
+    /// as far as files with its ending have proved to be shared.
     pub(super) fn offer_file(&mut self, host: HostId, id: DelegationId) {
         let Some((at, Kind::File { content, .. })) = self
             .path_of(id)
