@@ -42,6 +42,7 @@ use sys::thread::lock;
 
 use crate::deputy::mirror::Mirror;
 use crate::shared::detached::{CUT_SHORT, Record};
+use crate::shared::job::Work;
 use crate::shared::journal::Journal;
 use crate::shared::outbox::Outbox;
 use crate::shared::setup::{Intent, RECONNECTOR, Setup, Way};
@@ -120,9 +121,7 @@ pub fn serve() -> anyhow::Result<()> {
     let (mut mirror, root) =
         Mirror::new("/".as_ref(), &host, journal, grants).context("read the root directory")?;
     mirror.add_project(first_job.directory.as_ref(), first_job.umask);
-    if record.is_some() {
-        mirror.make_durable();
-    }
+    mirror.set_durable(record.is_some());
     // A mirror has to be new to adopt a replica.
     let history = (confined.is_none() && record.is_none())
         .then(|| History::of(&first_job))
@@ -141,7 +140,10 @@ pub fn serve() -> anyhow::Result<()> {
         Some(history) => history.list_during(&mut mirror, reach_host)?,
         None => reach_host()?,
     };
-    let welcome = answers::welcome(root)?;
+    let welcome = answers::welcome(
+        root,
+        matches!(first_job.work, Work::Attach { cancels: true, .. }),
+    )?;
     if let Some(confined) = &setup.confined {
         confine::domain::enter_as_deputy(&confined.grants, confined.net)?;
     }

@@ -183,7 +183,7 @@ fn crash_after(
 
 fn fetch(saved: &fs::File, home: &Path) -> Replayed {
     let mut told = Replayed::default();
-    replay(saved, home, "host", &mut told);
+    replay(saved, home, ("host", "owner"), &mut told);
     told
 }
 

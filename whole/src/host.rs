@@ -27,6 +27,7 @@ use sys::limits;
 use sys::process::Ids;
 use sys::thread::lock;
 
+use crate::shared::life::Event;
 use crate::shared::outbox::Outbox;
 use crate::shared::saved::Shelf;
 use crate::shared::wire::{self, ToHome, ToHost};
@@ -65,7 +66,7 @@ struct Services {
     keeper: Arc<Keeper>,
     saver: Arc<Saver>,
     opens: Opens,
-    /// A detached job's container has none: it does not end for lack of home.
+    /// The container that runs a detached job has none: it does not end for lack of home.
     siblings: Option<Siblings>,
     detached: Option<Arc<DetachedJob>>,
 }
@@ -134,7 +135,7 @@ pub fn run(
             sys::privileges::drop_all().context("drop the capabilities")?;
             return relay.run(signals, open);
         }
-        kept.read_end();
+        kept.read_end().context("open the job's output")?;
     } else if setup.hosting.is_none() {
         // It outlasts the terminal and the pipes of the mosexec that has started it.
         nix::unistd::setsid().context("leave the terminal")?;
@@ -185,7 +186,7 @@ fn serve(
         bail!("home has begun with an unexpected message");
     };
     if detached.is_some() {
-        Handing::on(&mut sender).send(hello.end(0))?;
+        Handing::on(&mut sender).send(hello.end(0, 0))?;
     }
     let home = Outbox::start(sender)?;
     home.gather(&ToHome::Made(loan.made.clone()));
@@ -247,11 +248,9 @@ fn serve(
         .get_or_init(|| Arc::clone(&processes));
     let services = Arc::new(Services {
         opens: Opens::new(&files, &processes, detached.is_some()),
-        siblings: (detached
-            .is_none()
-            .then(|| Siblings::join(&files, &keeper, &saver)))
-        .transpose()?,
-        detached,
+        siblings: ((!outlives_home).then(|| Siblings::join(&files, &keeper, &saver)))
+            .transpose()?,
+        detached: detached.clone(),
         processes,
         keeper,
         saver: Arc::clone(&saver),
@@ -298,6 +297,11 @@ fn serve(
     })?;
     while ended.recv().is_ok() {}
     saver.save_rest();
+    let commit = || {
+        let secured = detached.iter().filter(|_| saver.has_saved_all());
+        secured.for_each(|job| job.note(Event::ChangesSecured))
+    };
+    commit();
     if !lock(&files.state).is_lost {
         home.send(&ToHome::Drained);
         files.retire_spools(true);
@@ -305,6 +309,7 @@ fn serve(
         home.drain_to(0);
     }
     saver.persevere();
+    commit();
     Ok(())
 }
 

@@ -36,8 +36,8 @@ pub use shared::job::Work;
 pub use shared::requests::{Container, Description, containers};
 pub use shared::setup::{Confined, DEPUTY, RECONNECTOR};
 
-pub use client::detached::{attach, detach, reconnect};
+pub use client::detached::{collect::attach, detach, reconnect};
 pub use client::tasks::{keep, stand_for};
 pub use client::{Options, Ran, Wanted, is_within, run};
 pub use deputy::serve;
-pub use shared::wire;
+pub use shared::{life, wire};

@@ -16,6 +16,7 @@
 //! | | `job` | a job, and how it has ended |
 //! | | `workers` | the variables of `-j` |
 //! | | `output` | the output of a detached job |
+//! | | `life` | the states of a detached job |
 //! | | `detached` | home's records of detached jobs |
 //! | | `setup` | what a deputy is started with |
 //! | after a failure | `untold` | messages that wait for a mosexec |
@@ -40,6 +41,7 @@ pub(crate) mod interfaces;
 pub(crate) mod interpreters;
 pub(crate) mod job;
 pub(crate) mod journal;
+pub mod life;
 pub(crate) mod local;
 pub(crate) mod outbox;
 pub(crate) mod output;

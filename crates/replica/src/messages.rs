@@ -91,6 +91,8 @@ pub enum Update {
     NewMode(NodeId, u16),
     /// Home keeps a file that the job has written and then removed. It has this mtime there.
     Spared(NodeId, Time),
+    /// The job's writes have given an unfinished file this mtime. After a power cut nobody dates the file back.
+    Written(NodeId, Time),
     /// A change of this file in the present batch has failed. The replica keeps the job's version.
     Failed(NodeId),
     /// The replica gives those versions up. Home's follow.

@@ -74,7 +74,7 @@ pub(crate) struct Edits {
     /// Its inode number at home, and the last mtime that home has confirmed.
     pub(crate) ino_at_home: Option<u64>,
     pub(crate) mtime_at_home: Option<Time>,
-    /// The mtimes with which a fetch may have put it there.
+    /// The mtimes with which a fetch may have put it there, or a power cut may have left it.
     pub(crate) mtimes_saved: Vec<Time>,
 }
 

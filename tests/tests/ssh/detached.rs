@@ -55,6 +55,35 @@ fn a_job_computes_on_in_an_outage_and_finds_home_again_by_itself() {
     assert_collected(&site);
 }
 
+/// The host's sshd gives the connection up, so no timeout has to pass.
+#[test]
+fn a_job_that_ends_in_an_outage_is_collected_with_all_its_bytes() {
+    let Some(site) = Site::of(1) else { return };
+    site.sh(
+        1,
+        r#"echo 0 > log; cat > late <<'END'
+$| = 1; opendir D, '.'; readdir D; $SIG{USR1} = sub { $go++ }; open L, '>>log'; syswrite L, "1\n"; print "early\n";
+open M, '/proc/self/maps'; for (<M>) { / (\/.*)/ and open F, $1 and @all = <F> }
+$0 = 'after1'; select undef, undef, undef, 0.02 until $go; exit if fork; syswrite L, $_ for <STDIN>; print "late\n"
+END
+        seq 2 3 | XDG_STATE_HOME=$PWD/state mosexec --whole -q --ssh h2 --detach train perl late"#,
+    );
+    site.await_guest(2, "after1");
+    site.await_text("log", "1", 1);
+    site.network.cut(1);
+    site.sh(
+        2,
+        "pkill -9 -f 'mosd --ssh-job [h]ost|^sshd.*: user'; pkill -9 -n homenode-runtim; true",
+    );
+    advance(&site, 1);
+    site.await_nothing_left(&[2]);
+    site.sh(1, "pkill -9 homenode-guard; pkill -9 'homenode|mosd|^ssh$'");
+    site.network.mend(1);
+    let said = site.sh(1, &format!("{ATTACH}; echo $?; cat log*"));
+    assert_eq!(said, "early\nlate\n0\n0\n1\n2\n3\n");
+    assert_collected(&site);
+}
+
 #[test]
 fn a_job_in_an_allocation_outlives_a_reboot_of_home() {
     let Some(mut site) = Site::of(1) else { return };

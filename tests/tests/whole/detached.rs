@@ -3,7 +3,7 @@
 use super::{NOTHING_LEFT, run};
 
 /// `away` kills all of Homenode at home. `step` lets the job pass its next `pause`, which needs no file.
-const TOOLS: &str = r#"A='mosexec --whole --attach'
+pub(super) const TOOLS: &str = r#"A='mosexec --whole --attach'
 away() {
     pkill -9 -x homenode-whole; await '! pgrep homenode-[wg] > /dev/null'
     await '[ $(pgrep -c homenode-runtim) = 1 ]'
@@ -189,4 +189,249 @@ fn two_starts_at_once_both_succeed() {
         while kill -0 $first 2> /dev/null; do pkill -CONT mosexec; sleep 0.1; done; wait; $A one -q; $A two -q"#,
     );
     assert_eq!(said, "1\n2\n");
+}
+
+#[test]
+fn a_job_that_has_changed_nothing_since_home_left_is_collected() {
+    let said = output(
+        r#"$W -q --detach train bash -c 'echo made > file; sync file; kill -STOP $$; echo done'
+        paused; away; $A train & await 'mosps | grep -q "^ *[0-9].*bash -c"'; step; wait $!; echo $?"#,
+    );
+    assert_eq!(said, "done\n0\n");
+}
+
+/// The second process ignores SIGTERM, and has a file open.
+#[test]
+fn a_cancel_ends_other_groups_and_sessions_too() {
+    let said = output(
+        r#"$W -q --detach train bash -c 'timeout 999 sleep 998 &
+            setsid -f bash -c "trap \"\" TERM; exec > half; echo part; exec sleep 997"; wait'
+        await 'pgrep -xf "sleep 998" > /dev/null && pgrep -xf "sleep 997" > /dev/null'
+        mosexec --whole --cancel train 2>&1 | sed "s|$PWD/||"; echo ${PIPESTATUS[0]}; pgrep -f '^sleep 99'; cat half"#,
+    );
+    assert_eq!(
+        said,
+        "mosexec: half is incomplete, and dated back to 1970\n143\npart\n"
+    );
+}
+
+#[test]
+fn a_job_ends_with_its_last_process() {
+    for leave in ["", "away"] {
+        let said = output(&format!(
+            r#"$W -q --detach train bash -c 'echo * > /dev/null; exec 3> late
+                (while kill -0 $$ 2> /dev/null; do :; done; kill -STOP $BASHPID; echo file >&3; echo output) & echo first'
+            paused; {leave}
+            step; $A train -q 2> /dev/null; echo $?; cat late; find late ! -newermt 1971-01-01"#
+        ));
+        assert_eq!(said, "first\noutput\n0\nfile\n");
+    }
+}
+
+#[test]
+fn a_daemon_that_keeps_a_job_from_ending_is_mentioned_and_its_cancel_is_no_success() {
+    let said = output(
+        r#"$W -q --detach train setsid -f sleep 999; $A train 2> said & await 'grep -qs "other processes" said'
+        mosexec --whole --cancel train | cat; echo ${PIPESTATUS[0]}; wait $! 2> /dev/null; echo $?"#,
+    );
+    assert_eq!(said, "143\n143\n");
+}
+
+#[test]
+fn piped_input_reaches_a_job_although_home_leaves() {
+    let said = output(&format!(
+        r#"seq 50000 | $W -q --detach train bash -c 'kill -STOP $$; mapfile all; read other < $0; echo ${{#all[@]}} $other' <(echo other)
+        paused; away; step; {NOTHING_LEFT}; $A train -q
+        seq 3 | while read n; do $W -q --detach job$n echo $n; done; for n in 1 2 3; do $A job$n; done
+        yes | $W --detach train true 2>&1 | grep -c 'at most 64 MiB'; echo ${{PIPESTATUS[1]}}"#
+    ));
+    assert_eq!(said, "50000 other\n1\n2\n3\n1\n125\n");
+}
+
+#[test]
+fn an_input_that_has_not_ended_stays_connected_and_never_ends_early() {
+    let said = output(
+        r#"mkfifo in; start() { $W --detach $1 cat < in 2> said & exec 3> in; wait $!; grep -c 'has not ended' said; }
+        start slow; echo late >&3; exec 3>&-; $A slow; echo $?
+        start cut; away; $A cut 2> said & await 'grep -qs "waits until --cancel" said'
+        mosexec --whole --cancel cut | cat; wait $! 2> /dev/null; echo $?
+        python3 -c 'import socket, subprocess, sys
+ours, its = socket.socketpair(); start = lambda name, command: subprocess.run([*sys.argv[1:], name, command], stdin=its)
+start("idle", "true"); subprocess.run(["mosexec", "--whole", "--attach", "idle"], check=True)
+ours, its = socket.socketpair(); ours.sendall(b"socket\n"); ours.shutdown(socket.SHUT_WR); start("ended", "cat")' $W -q --detach; $A ended"#,
+    );
+    assert_eq!(said, "1\nlate\n0\n1\n143\nsocket\n");
+}
+
+/// Leaves a job that has ended without home. Its result is `out/model`.
+fn saved() -> String {
+    format!(
+        r#"mkdir out; $W -q --detach train bash -c 'echo out/* > /dev/null; kill -STOP $$; echo weights > out/model; echo done'
+        paused; away; step; {NOTHING_LEFT}"#
+    )
+}
+
+#[test]
+fn a_discard_spares_a_job_that_is_not_collected() {
+    let said = output(&format!(
+        "{}; $W --linger 0 --discard 2>&1; $A train 2> /dev/null; echo $?; cat out/model",
+        saved()
+    ));
+    assert_eq!(
+        said,
+        "mosexec: nothing is discarded\n\
+         mosexec: 2 keeps the changes of a detached job until `mosexec --whole --attach NAME` collects it\n\
+         done\n0\nweights\n"
+    );
+}
+
+/// flock(1) stands for a fetch that fails in the end.
+#[test]
+fn an_attach_waits_for_the_fetch_of_another() {
+    let said = output(&format!(
+        r#"{}; exec 3< $(echo .local/state/homenode/unsent/*-*-*); flock 3
+        $A train 2> said 3<&- & await 'grep -qs "another fetch" said'; echo released; exec 3<&-; wait $!; echo $?; cat out/model"#,
+        saved()
+    ));
+    assert_eq!(said, "released\ndone\n0\nweights\n");
+}
+
+#[test]
+fn a_job_whose_changes_home_cannot_take_stays_until_it_can_or_is_cancelled() {
+    for (then, expected) in [
+        (
+            "rm out/filler; $A train 2> /dev/null; echo $?; cat out/model",
+            "done\n0\nweights\n",
+        ),
+        (
+            "mosexec --whole --cancel train 2> /dev/null; echo $?; $W --linger 0 --discard 2> /dev/null",
+            "done\n74\n",
+        ),
+    ] {
+        let said = output(&format!(
+            r#"{}; export W A; unshare -rm bash -c 'mount -t tmpfs -o size=4k none out; echo > out/filler
+            $A train 2> said; echo $?; grep -c "is not collected" said; {then}'"#,
+            saved()
+        ));
+        assert_eq!(said, format!("done\n74\n1\n{expected}"));
+    }
+}
+
+/// The first `--attach` dies of SIGPIPE behind its fetch.
+#[test]
+fn the_conflicts_of_a_fetch_wait_for_the_attach_that_collects_the_job() {
+    let said = output(&format!(
+        r#"{}; echo home > out/model; mkfifo closed; exec 3<> closed 4> closed 3<&-; $A train >&4 2> /dev/null; echo $?
+        $A train 2> said; echo $?; grep -c model.conflict said; cat out/*"#,
+        saved()
+    ));
+    assert_eq!(said, "141\ndone\n74\n1\nhome\nweights\n");
+}
+
+#[test]
+fn each_conflict_is_named() {
+    let said = output(
+        r#"mkdir d; $W -q --detach train bash -c 'echo d/* > /dev/null; kill -STOP $$; for i in {1..400}; do echo job > d/$i; done; kill -STOP $$'
+        paused; away; for i in {1..400}; do echo home > d/$i; done; step; await '! pgrep -r R,S,D -f "^bash -c echo d" > /dev/null'
+        $A train 2> said & await 'mosps | grep -q "^ *[0-9].*bash -c"'; step; wait $!; echo $?; grep -c conflict- said"#,
+    );
+    assert_eq!(said, "74\n400\n");
+}
+
+/// strace holds the runtime before it names the file of the saved changes.
+#[test]
+fn a_host_that_dies_before_it_has_saved_the_changes_gives_no_success() {
+    let said = output(
+        r#"$W -q --detach train bash -c 'echo * > /dev/null; kill -STOP $$; echo made > file'
+        paused; away; runtime=$(pgrep homenode-runtim)
+        strace -f -p $runtime -o /dev/null -e trace=/^rename -e inject=/^rename:delay_enter=1000s 2> attached & tracer=$!
+        await 'grep -qs attached attached'; step; await 'test -s "$(echo .local/state/homenode/unsent/draft*)"'
+        kill -9 $runtime $tracer; wait 2> /dev/null; touch -d yesterday .local/state/homenode/unsent/draft*
+        $A train 2>&1 | grep -c 'are lost'; echo ${PIPESTATUS[0]}"#,
+    );
+    assert_eq!(said, "1\n137\n");
+}
+
+/// The fetch is stopped when home has some of its drafts. Then mosexec is killed, or home loses power.
+#[test]
+fn an_interrupted_fetch_leaves_no_draft() {
+    for end in [
+        "kill -9 $first; await '! ls -A out | grep -q fetch'",
+        "pkill -9 homenode-guard; kill -9 $first $(pgrep -x homenode-whole)",
+    ] {
+        let said = output(&format!(
+            r#"mkdir out; $W -q --detach train bash -c 'echo out/* > /dev/null; kill -STOP $$; for i in {{1..50}}; do echo $i > out/$i; done'
+            paused; away; step; {NOTHING_LEFT}
+            strace -DD -f -qq -o /dev/null -e trace=ftruncate -e inject=ftruncate:signal=STOP:when=40 $A train 2> /dev/null & first=$!
+            await '[ $(ls -A out | grep -c fetch) -ge 19 ]'; {{ {end}; wait $first; }} 2> /dev/null; {NOTHING_LEFT}
+            $A train 2> /dev/null; echo $?; ls -A out | wc -l; cat out/* | wc -l"#
+        ));
+        assert_eq!(said, "0\n50\n50\n");
+    }
+}
+
+/// strace holds the deputy in the sync that precedes its confirmation of the writes.
+#[test]
+fn after_a_power_cut_the_files_that_a_job_has_open_go_on() {
+    let said = output(
+        r#"echo 0 > log; echo 0 rest > progress
+        $W -q --detach train perl -e 'open L, ">>log"; open P, "+<progress"; opendir D, "."; readdir D; kill STOP, $$;
+            for (1..3) { syswrite L, "$_\n"; sysseek P, 0, 0; syswrite P, $_; mkdir $_; kill STOP, $$ if $_ < 3 }'
+        paused; deputy=$(pgrep -x homenode-whole); thread=$(ps -Lo tid,comm -p $deputy | awk '$2 == "from-log" { print $1 }')
+        strace -p $thread -o synced -e trace=fsync -e inject=fsync:delay_enter=1000s 2> attached & tracer=$!
+        await 'grep -qs attached attached'; step; await 'grep -qs fsync synced'
+        await '! ps -Lo state=,comm= -p $deputy | grep -q "R outbox"'
+        pkill -9 homenode-guard; { kill -9 $deputy $tracer; wait; } 2> /dev/null; away
+        step; paused; $A train -q 2> said & until grep -q 3 log; do pkill -CONT perl; sleep 0.1; done
+        wait $!; echo $?; cat log* progress*"#,
+    );
+    assert_eq!(said, "0\n0\n1\n2\n3\n3 rest\n");
+}
+
+#[test]
+fn a_lock_that_home_has_refused_is_not_taken_while_home_is_away() {
+    let said = output(
+        r#"exec 3> file; flock 3
+        $W -q --detach train perl -e 'open F, "file"; for (1..3) { print flock(F, 6) ? "taken\n" : "refused\n"; kill STOP, $$ }' 3>&-
+        paused; away; step; paused; exec 3>&-; $A train & await 'mosps | grep -q "^ *[0-9].*perl -e"'; step; step; wait $!"#,
+    );
+    assert_eq!(said, "refused\nrefused\ntaken\n");
+}
+
+/// The host has removed the job's directory, and home goes down before it has removed the record.
+#[test]
+fn a_collection_that_is_cut_short_frees_the_name_at_the_next_attach() {
+    let said = output(&format!(
+        r#"$W -q --detach train echo done
+        {{ strace -qq -o /dev/null -e trace=/^unlink -e inject=/^unlink:error=EIO:signal=KILL $A train; }} 2> /dev/null
+        {NOTHING_LEFT}; $A train 2>&1; echo $?"#
+    ));
+    assert_eq!(
+        said,
+        "done\nmosexec: train has been collected before, or its start was interrupted: its name is free now\n125\n"
+    );
+}
+
+#[test]
+fn a_job_whose_handover_fails_can_be_cancelled() {
+    let said = output(
+        r#"mkdir out; $W -q --detach train bash -c 'echo out/* > /dev/null; kill -STOP $$; echo weights > out/model; kill -STOP $$; kill -STOP $$'
+        paused; away; step; paused; export W A; unshare -rm bash -c 'mount -t tmpfs -o size=4k none out; echo > out/filler
+        $A train 2>&1 | grep -c "attach again"; mosexec --whole --cancel train 2> /dev/null | cat; echo ${PIPESTATUS[0]}'
+        $W --linger 0 --fetch 2> /dev/null; cat out/model"#,
+    );
+    assert_eq!(said, "1\n143\nweights\n");
+}
+
+/// strace kills each fetch at its second rename, when a file of home waits under another name.
+#[test]
+fn a_fetch_that_is_killed_gives_the_files_of_home_a_name() {
+    let said = output(&format!(
+        r#"mkdir out; echo a > out/a; echo b > out/b
+        $W -q --detach train perl -e 'chdir "out"; stat for qw(a b c); kill STOP, $$; rename "a", "c"; rename "b", "a"; rename "c", "b"'
+        paused; away; step; {NOTHING_LEFT}
+        strace -f -qq -o /dev/null -e trace=rename -e inject=rename:error=EIO:signal=KILL:when=2 $A train 2> /dev/null; echo $?
+        ls -A out; $A train 2> /dev/null; echo $?; cat out/*"#
+    ));
+    assert_eq!(said, "74\na\nb\n0\nb\na\n");
 }

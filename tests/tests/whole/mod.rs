@@ -4,6 +4,7 @@ mod beside;
 mod confined;
 mod crashes;
 mod detached;
+mod detached_lives;
 mod file_systems;
 mod files;
 mod gpu;

@@ -1,7 +1,9 @@
-//! mosexec for a detached job: its start, `--attach`, and the process that gives it a new deputy after an outage.
+//! mosexec for a detached job: its start, and the process that gives it a new deputy after an outage.
 
-use std::fs::File;
-use std::io::{BufRead, BufReader, Read, Write};
+pub(crate) mod collect;
+mod input;
+
+use std::io::{BufRead, BufReader, Read};
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -19,11 +21,12 @@ use protocol::transport::key_bytes::{random_bytes, to_hex};
 use super::inherit::Inheritance;
 use super::{Options, Wanted, hosts, report};
 use crate::shared::detached::{CUT_SHORT, DetachedJob, Record};
-use crate::shared::job::{Inherited, NOT_WRITTEN, Source, Spec, Work};
-use crate::shared::requests::{Reply, Request, Started};
+use crate::shared::job::{Channel, Source, Spec, Work};
+use crate::shared::requests::{Outcome, Reply, Request, Started};
 use crate::shared::setup::Way;
 use crate::shared::untold::say;
-use crate::shared::{local, output, runtimes};
+use crate::shared::{local, runtimes};
+use collect::{attach, forget};
 
 /// How long a container without a process waits for the next step of `--attach`.
 const LINGER: Duration = Duration::from_secs(2);
@@ -126,14 +129,14 @@ fn start_runtime(options: &Options, name: &str) -> anyhow::Result<(DetachedJob, 
     ))
 }
 
-/// Gives a `deputy` a job with this `spec`, whose streams lead to `files`. Returns the job's start, and its status or
+/// Gives a `deputy` a job with this `spec`, whose streams lead to `files`. Returns the job's start, and its outcome or
 /// why it has none. `None`: the deputy or its host is lost.
 fn run(
     deputy: &UnixStream,
     spec: Spec,
-    files: Option<OwnedFd>,
+    files: Vec<OwnedFd>,
     mut hear: impl FnMut(&Reply),
-) -> Option<(Started, Result<i32, String>)> {
+) -> Option<(Started, Result<Outcome, String>)> {
     let (_console, of_deputy) = UnixStream::pair().ok()?;
     let request = Request::Run {
         spec: Box::new(spec),
@@ -143,7 +146,7 @@ fn run(
     let streams = Vec::from_iter(
         [of_deputy.as_fd()]
             .into_iter()
-            .chain(files.as_ref().map(AsFd::as_fd)),
+            .chain(files.iter().map(AsFd::as_fd)),
     );
     local::send(deputy, &request, &streams).ok()?;
     drop((of_deputy, files));
@@ -151,7 +154,7 @@ fn run(
     loop {
         match local::receive(deputy).ok()?.0 {
             Reply::Started(first) => started = Some(first),
-            Reply::Ended(outcome) => return Some((started?, Ok(outcome.exit.status))),
+            Reply::Ended(outcome) => return Some((started?, Ok(*outcome))),
             Reply::Failed(why) => return Some((started?, Err(why))),
             Reply::Lost(_) => return None,
             news => hear(&news),
@@ -164,29 +167,20 @@ fn run(
 /// # Errors
 /// Why the command has not been started, and what to do.
 pub fn detach(options: &Options, name: &str) -> anyhow::Result<i32> {
-    let mut spec = Inheritance::take(options, None)?.spec;
-    spec.files
-        .retain(|file| matches!(file.source, Source::Path { .. }));
-    (spec.files.iter_mut()).for_each(|file| file.numbers.retain(|number| ![1, 2].contains(number)));
-    if !spec.files.iter().any(|file| file.numbers.contains(&0)) {
-        let source = Source::Path {
-            path: "/dev/null".into(),
-            flags: libc::O_RDONLY,
-            offset: 0,
-        };
-        spec.files.push(Inherited {
-            numbers: vec![0],
-            source,
-        });
-    }
-    (spec.work, spec.terminal) = (Work::Detach, None);
+    let inheritance = Inheritance::take(options, None)?;
     let record = Record::reserve(name)?;
+    let (mut spec, inputs) = input::prepare(&inheritance).inspect_err(|_| record.remove())?;
+    let has_open_input =
+        (spec.files.iter()).any(|file| file.source == Source::Stream(Channel::Input));
+    (spec.work, spec.terminal) = (Work::Detach, None);
     let (job, waiting) = start_runtime(options, name).inspect_err(|_| record.remove())?;
     let own = options_for(&job, options)?;
     record.unlock();
     // The login may be interrupted, and then no record must stay.
-    let connected =
-        hosts::connect(&own, &spec).and_then(|deputy| record.write(&job).map(|()| deputy));
+    let connected = hosts::connect(&own, &spec).and_then(|deputy| {
+        record.set_expendable(true);
+        record.write(&job).map(|()| deputy)
+    });
     let (deputy, _) = connected.inspect_err(|_| {
         record.remove();
         // It has ended, or does at this signal.
@@ -194,10 +188,11 @@ pub fn detach(options: &Options, name: &str) -> anyhow::Result<i32> {
         let _ = pid.map(|pid| sys::signal_sets::kill(pid, libc::SIGTERM));
     })?;
     let host = &job.host;
-    let (started, status) = run(&deputy, spec, None, |_| ()).with_context(|| {
+    let (started, outcome) = run(&deputy, spec, inputs, |_| ()).with_context(|| {
         format!("{host} was lost at the job's start: `mosexec --whole --attach {name}` shows what has become of it")
     })?;
-    match status {
+    record.set_expendable(false);
+    match outcome.map(|outcome| outcome.exit.status) {
         Ok(0) => report::start(options, &started),
         Ok(_) => return attach(options, name, false),
         Err(why) => {
@@ -217,6 +212,11 @@ pub fn detach(options: &Options, name: &str) -> anyhow::Result<i32> {
              there, and start the job again with --via 'systemd-run --user --scope'"
         )]);
     }
+    if has_open_input && !options.is_quiet {
+        say(&[format!(
+            "the input of {name} has not ended: the job gets the rest only while this machine stays connected"
+        )]);
+    }
     if !options.is_quiet {
         say(&[format!(
             "{name} runs on {host}: `mosexec --whole --attach {name}` shows its output, and --cancel in place of --attach ends it"
@@ -225,31 +225,15 @@ pub fn detach(options: &Options, name: &str) -> anyhow::Result<i32> {
     Ok(0)
 }
 
-fn standard_error() -> Option<OwnedFd> {
-    report::standard_error().ok().map(Into::into)
-}
-
 /// Connects to the job's deputy, or starts one.
 fn connect(options: &Options) -> anyhow::Result<UnixStream> {
-    let attempt = || Ok(hosts::connect(options, &Spec::of(Work::Forget))?.0);
+    let attempt = || Ok(hosts::connect(options, &Spec::of(options.work))?.0);
     attempt().or_else(
         |error: anyhow::Error| match error.to_string().contains(CUT_SHORT) {
             true => attempt(),
             false => Err(error),
         },
     )
-}
-
-/// Has the host remove the job's output, and then removes its `record`.
-fn forget(options: &Options, record: &Record) -> Option<()> {
-    let deputy = connect(options).ok()?;
-    let (started, removed) = run(&deputy, Spec::of(Work::Forget), standard_error(), |_| ())?;
-    report::start(options, &started);
-    removed
-        .inspect_err(|why| say(std::slice::from_ref(why)))
-        .ok()?;
-    record.remove();
-    Some(())
 }
 
 /// Connects to the job's deputy, and tries again for as long as there is a `record`.
@@ -285,85 +269,4 @@ pub fn reconnect(name: &str, programs: PathBuf) -> anyhow::Result<()> {
         ..Options::of(Work::Forget, Vec::new())
     };
     connect_again(&options_for(&record.job()?, &options)?, &record).map(drop)
-}
-
-/// Shows the output of a job from `offset` on, through its `deputy`. Returns the job's status. `None`: the deputy or
-/// its host is lost.
-fn follow(
-    options: &Options,
-    deputy: &UnixStream,
-    offset: &mut u64,
-    cancels: bool,
-) -> anyhow::Result<Option<i32>> {
-    let outputs = [std::io::stdout().as_fd(), std::io::stderr().as_fd()]
-        .map(|fd| fd.try_clone_to_owned().map(File::from));
-    let show = |descriptor: u8, bytes: &[u8]| match &outputs[usize::from(descriptor != 1)] {
-        Ok(file) => (&*file).write_all(bytes),
-        Err(_) => Ok(()),
-    };
-    let (reader, writer) = std::io::pipe().context("make a pipe")?;
-    let spec = Spec::of(Work::Attach {
-        offset: *offset,
-        cancels,
-    });
-    let hear = |news: &Reply| match news {
-        Reply::Approval(line) => say(std::slice::from_ref(line)),
-        Reply::Silent(..) if !options.is_quiet => {
-            say(&["the host is silent: the job goes on there".to_owned()])
-        }
-        _ => {}
-    };
-    let (ended, shown) = std::thread::scope(|scope| {
-        let waiting = scope.spawn(|| run(deputy, spec, Some(writer.into()), hear));
-        // The deputy may have been killed, or is told so.
-        let shown = output::replay(reader, offset, show)
-            .inspect_err(|_| _ = deputy.shutdown(std::net::Shutdown::Both));
-        (waiting.join().ok().flatten(), shown)
-    });
-    shown.context("write the job's output")?;
-    ended
-        .map(|(_, status)| status.map_err(anyhow::Error::msg))
-        .transpose()
-}
-
-/// Shows the output of the detached job with this `name` until its end, which `cancels` brings about. Returns its exit
-/// code when its files are at home, or dies of its signal. A signal for this process leaves the job alone.
-///
-/// # Errors
-/// Why the job cannot be reached, and what to do.
-pub fn attach(options: &Options, name: &str, cancels: bool) -> anyhow::Result<i32> {
-    sys::process::default_action(libc::SIGPIPE);
-    let record = Record::open(name)?;
-    let options = &options_for(&record.job()?, options)?;
-    let advice = format!(
-        "if the job is gone for good, remove {}",
-        Record::directory(name)?.display()
-    );
-    let mut deputy = connect(options).map_err(|error| anyhow!("{error:#}\nmosexec: {advice}"))?;
-    let (mut offset, mut fetched) = (0, None);
-    let status = loop {
-        if fetched.is_none() && hosts::ask(&deputy).is_some_and(|(_, used)| used.has_saved) {
-            let ended = run(&deputy, Spec::of(Work::Fetch), standard_error(), |_| ());
-            fetched = ended.map(|(_, status)| status == Ok(0));
-        } else if let Some(status) = follow(options, &deputy, &mut offset, cancels)? {
-            break status;
-        } else if !options.is_quiet {
-            say(&[
-                "the connection with the job is lost: it goes on, and mosexec connects again"
-                    .to_owned(),
-            ]);
-        }
-        deputy = connect(options).or_else(|_| connect_again(options, &record))?;
-    };
-    let mut problems = record.problems();
-    problems.dedup();
-    say(&problems);
-    forget(options, &record);
-    if libc::WIFSIGNALED(status) {
-        super::signals::Signals::catch()?.die_of(libc::WTERMSIG(status));
-    }
-    Ok(match libc::WEXITSTATUS(status) {
-        0 if !problems.is_empty() || fetched == Some(false) => NOT_WRITTEN,
-        code => code,
-    })
 }

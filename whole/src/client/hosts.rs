@@ -284,7 +284,7 @@ fn names(options: &Options, host: &str, way: &str) -> anyhow::Result<Vec<String>
 }
 
 /// Asks a `deputy` for its view and its use. One that is starting answers when it is ready.
-pub(super) fn ask(deputy: &UnixStream) -> Option<(View, Use)> {
+fn ask(deputy: &UnixStream) -> Option<(View, Use)> {
     local::send(deputy, &Request::View, &[]).ok()?;
     Some(local::receive(deputy).ok()?.0)
 }

@@ -20,7 +20,7 @@ const PREFETCHED_BYTES_MAX: usize = 256 << 10;
 const PIDS_MAX: usize = 64 << 10;
 
 /// Returns the first message for a host, which describes this machine and its `root`.
-pub(super) fn welcome(root: Found) -> anyhow::Result<Welcome> {
+pub(super) fn welcome(root: Found, cancels: bool) -> anyhow::Result<Welcome> {
     // Repositories are mostly there, and git compares inode numbers.
     let of_user = std::env::var_os("HOME").and_then(|home| std::fs::metadata(home).ok());
     let mut pids = Vec::from_iter(sys::proc_text::processes().take(PIDS_MAX));
@@ -34,6 +34,7 @@ pub(super) fn welcome(root: Found) -> anyhow::Result<Welcome> {
             .into(),
         identity: blake3::hash(node::api::paths::machine().as_bytes()).into(),
         pids,
+        cancels,
         boot: sys::proc_text::read("/proc/sys/kernel/random/boot_id").unwrap_or_default(),
     })
 }

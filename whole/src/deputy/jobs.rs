@@ -37,8 +37,14 @@ pub(super) struct HomeSide {
 
 impl Side for HomeSide {
     fn send(&self, id: StreamId, flow: Flow) {
-        lock(&self.deputy.state).note_flow(id, &flow, false);
-        self.deputy.host.send(&ToHost::Stream(id, flow));
+        let mut state = lock(&self.deputy.state);
+        state.note_flow(id, &flow, false);
+        // A detached job outlives this deputy, and must not take that for the end of its input.
+        let is_cut_off = state.record.is_some() && state.lost.is_some();
+        drop(state);
+        if !is_cut_off {
+            self.deputy.host.send(&ToHost::Stream(id, flow));
+        }
     }
 
     fn note_unpassed(&self) {
@@ -68,7 +74,6 @@ pub(super) fn serve(deputy: &Arc<Deputy>, socket: UnixStream) -> io::Result<()> 
                 let used = Use {
                     jobs: state.working_jobs().count() as u32,
                     cores: state.ready.as_ref().map_or(1, |ready| ready.cores),
-                    has_saved: !state.saved.is_empty() && !state.has_processes(),
                 };
                 let shared_memory = state.shared_memory.filter(|_| state.has_processes());
                 drop(state);
@@ -160,9 +165,11 @@ fn run(
         spec.environment.push(("TMPDIR".into(), directory.into()));
     }
     let directory = PathBuf::from(&spec.directory);
-    let Some((id, streams)) = start(deputy, client, spec, terms, files)? else {
+    let Some((id, mut streams)) = start(deputy, client, spec, terms, files)? else {
         return Ok(());
     };
+    // The input of a detached job outlasts its start.
+    streams.retain(|_| work != Work::Detach);
     if !is_task {
         // Without the thread the job asks for each tree that it enters.
         let _ = deputy.start("check", move |deputy| super::watcher::check(deputy, id));
@@ -217,6 +224,11 @@ fn start(
             program.iter().for_each(|path| mirror.hold_program(path));
             return mirror.list_along_locally(&directory);
         }
+        // The host removes saved changes when home has confirmed them.
+        let state = lock(&deputy.state);
+        let mut works = state.jobs.values().map(|job| job.work).chain([work]);
+        mirror.set_durable(state.record.is_some() || works.any(|work| work == Work::Fetch));
+        drop(state);
         mirror.add_project(&directory, umask);
         shared_memory
             .into_iter()

@@ -9,12 +9,27 @@ use sys::thread::lock;
 
 use super::Deputy;
 use super::answers::{QUEUED_BYTES_MAX, in_turns};
-use super::mirror::log;
+use super::mirror::turns::Turns;
+use super::mirror::{Mirror, log};
 use crate::shared::wire::{self, Batch, ToHost};
 
 /// How long the control lane is read after the log's lane has closed. The ends of jobs and their last output may still
 /// be on it.
 const LAST_MESSAGES_WITHIN: Duration = Duration::from_secs(60);
+
+/// The deputy's mirror, whose [mtimes](Mirror::take_mtimes) are sent after each turn.
+struct Reporting<'a>(&'a Deputy);
+
+impl Turns for Reporting<'_> {
+    fn turn<T>(&mut self, act: impl FnOnce(&mut Mirror) -> T) -> T {
+        let mut mirror = lock(&self.0.mirror);
+        let result = act(&mut mirror);
+        for update in mirror.take_mtimes() {
+            self.0.host.send(&ToHost::Update(update));
+        }
+        result
+    }
+}
 
 /// Applies the log until its lane ends.
 pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, Receiver)) {
@@ -54,8 +69,8 @@ pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, 
             if let Some(result) = synced {
                 lock(&deputy.mirror).note_synced(result);
             }
-            let reached = in_turns(deputy, |mirror| {
-                log::apply(mirror, changes, reached, |_| Ok(()))
+            let reached = in_turns(deputy, |_| {
+                log::apply(&mut Reporting(deputy), changes, reached, |_| Ok(()))
             });
             let (problems, excess, broken) = deputy.with_mirror(|mirror| {
                 (

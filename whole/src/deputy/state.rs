@@ -174,8 +174,8 @@ impl State {
 
     /// Has all jobs tell these problems, or else the next one.
     pub(super) fn add_problems(&mut self, problems: &[String]) {
-        if let Some(record) = &self.record {
-            return record.add_problems(problems);
+        if (self.record.as_ref()).is_some_and(|record| record.add_problems(problems).is_ok()) {
+            return;
         } else if self.working_jobs().next().is_none() {
             self.leave_untold(problems);
         }

@@ -10,7 +10,7 @@ use protocol::{Closer, Receiver};
 use replica::inventory::Inventory;
 
 use super::{Deputy, network};
-use crate::shared::detached::{CUT_SHORT, Record};
+use crate::shared::detached::{CUT_SHORT, NOT_TAKEN, Record};
 use crate::shared::saved::{self, Replayed};
 use crate::shared::threads;
 use crate::shared::wire::{self, Handover, ToHome, ToHost};
@@ -31,9 +31,9 @@ pub(super) fn take_over(
             std::iter::repeat_with(|| frames.recv_timeout(FRAME_WITHIN)).find_map(Result::err);
         (silence == Some(RecvTimeoutError::Timeout)).then(|| lane.close());
     })?;
-    let no_room = || "keep the job's changes in ~/.local/state for a moment";
+    let no_room = || format!("{NOT_TAKEN}, since they need room in ~/.local/state for a moment");
     let (salvage, mut inventory) = (record.temporary_file().with_context(no_room)?, None);
-    let (last_job, ends_at_logout) = 'all: loop {
+    let (last_job, reached, ends_at_logout) = 'all: loop {
         for message in wire::receive(receiver).context(CUT_SHORT)? {
             match (message, &mut inventory) {
                 (ToHome::Handover(Handover::Bytes(at, bytes)), None) => {
@@ -52,10 +52,11 @@ pub(super) fn take_over(
                 (
                     ToHome::Handover(Handover::End {
                         last_job,
+                        reached,
                         ends_at_logout,
                     }),
                     _,
-                ) => break 'all (last_job, ends_at_logout),
+                ) => break 'all (last_job, reached, ends_at_logout),
                 _ => bail!("its runtime has sent an unexpected message"),
             }
         }
@@ -67,20 +68,27 @@ pub(super) fn take_over(
     let Some(inventory) = inventory else {
         return Ok(false);
     };
-    let mut told = Replayed::default();
+    let (owner, mut told) = (record.job()?.runtime.id, Replayed::default());
     // Directories that home has removed are made again as a shell would.
     let own = umask(Mode::from_bits_truncate(0o022));
-    saved::replay(&salvage, "/".as_ref(), &deputy.setup.host, &mut told);
+    saved::replay(
+        &salvage,
+        "/".as_ref(),
+        (&deputy.setup.host, &owner),
+        &mut told,
+    );
     umask(own);
-    record.add_problems(&told.conflicts);
+    deputy.change(|state| state.add_problems(&told.conflicts));
     if let Some(error) = told.errors.first() {
-        bail!("{error}; the job goes on and keeps its changes, so mend that and attach again");
+        bail!("{error}; {NOT_TAKEN}");
     }
     deputy.between_batches(|mirror| {
         deputy
             .host
             .send(&ToHost::Adopted(mirror.adopt(inventory, &told.diverted)))
     });
+    // The log continues behind the handover, and may have no further entry.
+    deputy.change(|state| state.applied = reached);
     network::announce_addresses(deputy);
     Ok(true)
 }

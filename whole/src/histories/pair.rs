@@ -257,7 +257,7 @@ impl Pair {
     pub(super) fn replay_handover(&mut self) -> Vec<(PathBuf, PathBuf)> {
         let mut told = saved::Replayed::default();
         (self.handover.iter())
-            .for_each(|(file, _)| saved::replay(file, &self.home, "host", &mut told));
+            .for_each(|(file, _)| saved::replay(file, &self.home, ("host", "owner"), &mut told));
         self.problems
             .extend(told.conflicts.into_iter().chain(told.errors));
         let inside = |path: &Path| Path::new("/").join(path.strip_prefix(&self.home).unwrap());

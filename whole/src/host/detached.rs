@@ -1,7 +1,9 @@
 //! The container of a detached job. It never connects to home: for each deputy a [relay] comes to its [door]. Between
 //! two such visits home is *away*, and the job goes on alone.
 
+pub(super) mod attachment;
 pub(super) mod door;
+pub(super) mod input;
 pub(super) mod job;
 pub(super) mod relay;
 mod transcript;
@@ -19,8 +21,8 @@ use super::files::{Files, log_sender};
 use super::jobs::Order;
 use super::keeper::Keeper;
 use super::{Services, from_home};
-use crate::shared::threads;
 use crate::shared::wire::{self, JobId, ToHome, ToHost};
+use crate::shared::{threads, untold};
 use door::{Door, Lanes, Visit};
 
 /// Home is taken to be away when it has been silent for so long, and something waits that need not.
@@ -64,7 +66,7 @@ fn is_running(services: &Services) -> bool {
     services
         .detached
         .as_ref()
-        .is_some_and(|job| job.is_running())
+        .is_some_and(|job| job.life().needs_container())
 }
 
 /// Ends a container that has neither home nor a running job. It saves its changes then.
@@ -104,13 +106,19 @@ impl Stay {
                 return;
             };
             lanes = visit.lanes.clone();
-            match self.take_over(visit) {
+            let mut cancels = false;
+            match self.take_over(visit, &mut cancels) {
                 Ok((messages, receiver)) => {
                     let Services { files, saver, .. } = &*self.services;
                     let last = from_home::listen(messages, receiver, (files, saver), &self.orders);
                     self.last_job = self.last_job.max(last);
                 }
-                Err(error) => tracing::debug!("hand the job over: {error:#}"),
+                Err(error) => {
+                    tracing::debug!("hand the job over: {error:#}");
+                    lanes.close();
+                    (self.services.detached.iter().filter(|_| cancels))
+                        .for_each(|job| job.cancel());
+                }
             }
         }
     }
@@ -118,6 +126,7 @@ impl Stay {
     fn leave(&self) {
         let (services, orders) = (&self.services, self.orders.clone());
         services.files.leave_home();
+        services.detached.iter().for_each(|job| job.cut_input());
         // Sending fails only while this process ends.
         let _ = orders.send(Order::Leave);
         let answer = move |ticket, answer| _ = orders.send(Order::Answer(ticket, answer));
@@ -125,8 +134,13 @@ impl Stay {
         end_if_forsaken(services);
     }
 
-    /// Hands all over to the deputy of a `visit`. Returns its next messages, and their lane.
-    fn take_over(&mut self, mut visit: Visit) -> anyhow::Result<(Vec<ToHost>, Receiver)> {
+    /// Hands all over to the deputy of a `visit`. Returns its next messages, and their lane. Sets whether it
+    /// [`cancels`](wire::Welcome::cancels).
+    fn take_over(
+        &mut self,
+        mut visit: Visit,
+        cancels: &mut bool,
+    ) -> anyhow::Result<(Vec<ToHost>, Receiver)> {
         let services = &self.services;
         anyhow::ensure!(!services.keeper.is_killing(), "the container is ending");
         visit.admit()?;
@@ -134,6 +148,7 @@ impl Stay {
         let Some(ToHost::Welcome(welcome)) = wire::receive(&mut receiver)?.pop() else {
             bail!("home has begun with an unexpected message");
         };
+        *cancels = welcome.cancels;
         let temporary = services
             .detached
             .as_ref()
@@ -145,7 +160,7 @@ impl Stay {
         );
         let reached =
             (services.files).hand_over(&mut handing, &incomplete, temporary.as_deref())?;
-        handing.send(visit.hello.end(self.last_job))?;
+        handing.send(visit.hello.end(self.last_job, reached))?;
         let mut messages = wire::receive(&mut receiver)?.into_iter();
         let Some(ToHost::Adopted(mounts)) = messages.next() else {
             bail!("home has not adopted the files");
@@ -164,8 +179,19 @@ impl Stay {
     }
 }
 
+/// Names the `files` that the job was writing when it was killed. If home is away, their fetch does that.
+pub(super) fn report_incomplete(services: &Services, files: &[replica::NodeId]) {
+    let state = lock(&services.files.state);
+    let paths = Vec::from_iter(files.iter().map(|id| state.replica.path(*id)));
+    drop(state);
+    (services.files.home).send(&ToHome::Problems(untold::incomplete(&paths)));
+}
+
 /// Tells home if the container's detached job has ended.
 pub(super) fn report_end(services: &Services) {
-    let status = services.detached.as_ref().and_then(|job| job.status());
+    let status = services
+        .detached
+        .as_ref()
+        .and_then(|job| job.life().status());
     status.inspect(|status| services.files.home.send(&ToHome::Finished(*status)));
 }

@@ -18,10 +18,10 @@ use super::Services;
 use super::container::init::{FromInit, ToInit};
 use super::container::leader::Report;
 use super::container::{Container, fetch};
-use super::detached::{self, job::DetachedJob};
+use super::detached::{self, attachment, input, job::DetachedJob};
 use super::files::shared_memory::{Layers, Pass};
 use super::files::{Costs, Files};
-use crate::shared::job::{Channel, Exit, FAILED, FILES_MAX, Spec, Work};
+use crate::shared::job::{Channel, Exit, FILES_MAX, Inherited, Source, Spec, Work};
 use crate::shared::saved::Purpose;
 use crate::shared::sockets::News;
 use crate::shared::stream::{self, End, Side, Stream};
@@ -179,6 +179,11 @@ impl Jobs {
                 Order::Stream(id, flow) => {
                     if matches!(flow, Flow::Data { .. } | Flow::End { .. }) {
                         self.catch_up();
+                    }
+                    if let (StreamId::Inherited(job, index), Flow::End { .. }) = (id, &flow)
+                        && job == self.started
+                    {
+                        (self.services.detached.iter()).for_each(|job| job.end_input(index));
                     }
                     let stream = self.streams.get(&id).cloned();
                     stream
@@ -339,15 +344,8 @@ impl Jobs {
         let (detached, work) = (self.detached()?, spec.work);
         let (streams, of_job) = self.open_streams(job, spec)?;
         let (services, costs) = (Arc::clone(&self.services), self.files.costs());
-        if work != Work::Forget && detached.is_lost() {
-            let line = "the job has ended with its runtime: changes that had not come home by then are lost";
-            self.files
-                .home
-                .send(&ToHome::Problems(vec![line.to_owned()]));
-        }
         let serve = move || {
-            let exit = detached
-                .serve(work, of_job)
+            let exit = attachment::serve((&services, &detached), work, of_job)
                 .map_err(|error| format!("{error:#}"));
             conclude(&services, job, (exit, Vec::new()), &streams, &costs);
         };
@@ -378,11 +376,14 @@ impl Jobs {
         clock::await_time(ClockId::CLOCK_REALTIME, now)
             .map_err(|seconds| anyhow::anyhow!(clock::complaint(-seconds)))?;
         let (socket, of_leader) = UnixStream::pair()?;
-        let (streams, mut of_job) = self.open_streams(job, &spec)?;
+        let (mut streams, mut of_job) = self.open_streams(job, &spec)?;
         let mut detached = None;
         if spec.work == Work::Detach {
-            let own = detached.insert(self.detached()?);
-            of_job = own.begin(&mut spec)?;
+            detached
+                .insert(self.detached()?)
+                .begin(&mut spec, &mut of_job)?;
+            // Its input outlasts its start.
+            streams.clear();
         }
         let (services, costs) = (Arc::clone(&self.services), self.files.costs());
         local::send(
@@ -408,12 +409,15 @@ impl Jobs {
                 }
             };
             let executed = || tell((Ok(Exit::default()), Vec::new()));
-            let report = follow(&services, (job, &socket), (spec, of_job), executed);
+            let report = match input::receive(&spec, &mut of_job) {
+                Ok(()) => follow(&services, (job, &socket), (spec, of_job), executed),
+                Err(error) => (Err(format!("{error:#}")), Vec::new()),
+            };
             (services.files).with(|state| state.jobs = state.jobs.saturating_sub(1));
             services.files.upload_due.notify_one();
             if let Some(detached) = detached {
-                let status = report.0.as_ref().map_or(FAILED << 8, |exit| exit.status);
-                detached.finish(status);
+                detached::report_incomplete(&services, &report.1);
+                detached.finish(report.0.as_ref().map(|exit| exit.status));
                 services.conclude();
                 detached::report_end(&services);
                 detached.persevere(|| services.keeper.is_killing());
@@ -435,7 +439,7 @@ impl Jobs {
 fn follow(
     services: &Services,
     (job, leader): (JobId, &UnixStream),
-    (spec, streams): (Spec, Vec<OwnedFd>),
+    (mut spec, mut streams): (Spec, Vec<OwnedFd>),
     mut executed: impl FnMut(),
 ) -> (Result<Exit, String>, Vec<NodeId>) {
     let (keeper, saver, work) = (&services.keeper, &services.saver, spec.work);
@@ -445,37 +449,51 @@ fn follow(
     } else {
         saver.shelf.take(Purpose::Cleanup)
     };
-    let mut are_more_to_come = false;
+    let mut terms = fetch::Terms::default();
     if work.is_about_saved() {
-        are_more_to_come = services
-            .siblings
-            .as_ref()
-            .is_some_and(|siblings| siblings.check(leader));
+        let siblings = (services.siblings.as_ref()).filter(|_| services.detached.is_none());
+        terms.are_more_to_come = siblings.is_some_and(|siblings| siblings.check(leader));
         saver.save();
         saved.extend(saver.shelf.take(Purpose::Cleanup));
         saved.splice(..0, saver.shelf.take(Purpose::Changes));
-        (saved.iter()).for_each(|saved| saver.note_fetch(&saved.file));
+        terms.spares = work == Work::Discard && saved.iter().any(|saved| saved.is_awaited);
+        saved.retain(|saved| !(terms.spares && saved.is_awaited));
+        (saved.iter()).for_each(|saved| saver.note_fetch(saved));
+        if let Some(Ok(file)) = services.detached.as_ref().map(|job| job.open_conflicts()) {
+            let (numbers, source) = (vec![libc::STDOUT_FILENO], Source::Stream(Channel::Log));
+            spec.files.push(Inherited { numbers, source });
+            streams.push(file.into());
+            terms.logs_conflicts = true;
+        }
     }
     saved.truncate(FILES_MAX);
+    terms.owners = saved.iter().map(|saved| saved.owner.clone()).collect();
     let files = streams.iter().map(AsFd::as_fd);
     let files = Vec::from_iter(files.chain(saved.iter().map(|saved| saved.file.as_fd())));
     // If it fails, the leader's report says why.
-    let _ = local::send(leader, &(&spec, are_more_to_come), &files);
+    let _ = local::send(leader, &(&spec, terms), &files);
     drop((spec, streams));
     let mut incomplete = Vec::new();
     let exit = loop {
         match local::receive(leader) {
             Ok((Report::Leads(session), _)) => services.files.actors.lead(job, session),
             Ok((Report::Executed, _)) => executed(),
+            Ok((Report::Outlived, _)) => {
+                (services.detached.iter()).for_each(|job| job.note_outlived())
+            }
             Ok((Report::Abandoned(group), _)) => {
                 services.processes.await_stop(group);
-                incomplete = keeper.being_written(Some(group));
+                incomplete = keeper.being_written(group);
                 // The next receive finds the leader's end.
                 let _ = local::send(leader, &(), &[]);
             }
             Ok((Report::Ended(exit), _)) if !keeper.is_killing() => break exit,
             // The job has been hung up on, or its leader has been killed.
             _ => {
+                if work == Work::Detach {
+                    // Nobody else could end its other processes.
+                    keeper.kill();
+                }
                 let exit = Exit {
                     status: libc::SIGKILL,
                     ..Exit::default()

@@ -136,9 +136,9 @@ impl Processes {
         all.filter(move |directory| group.is_none() || group_of(directory) == group)
     }
 
-    /// Waits until all threads of a process `group` that has got SIGSTOP have stopped. Each finishes its call before
-    /// that, and open(2) truncates a file before it has a descriptor for it.
-    pub(super) fn await_stop(&self, group: i32) {
+    /// Waits until all threads of a process `group`, or of the container, have stopped at SIGSTOP. Each finishes its
+    /// call before that, and open(2) truncates a file before it has a descriptor for it.
+    pub(super) fn await_stop(&self, group: Option<i32>) {
         let runs = |directory: String| {
             let mut threads = proc_text::numbers_in(format!("{directory}/task"))
                 .into_iter()
@@ -146,13 +146,13 @@ impl Processes {
             threads.any(|thread: i32| {
                 let text =
                     proc_text::read(format!("{directory}/task/{thread}/stat")).unwrap_or_default();
-                Stat::of(&text)
-                    .get(Field::State)
-                    .is_some_and(|state: char| !"TtZX".contains(state))
+                let stat = Stat::of(&text);
+                stat.name() != Some("homenode-leader")
+                    && (stat.get(Field::State)).is_some_and(|state: char| !"TtZX".contains(state))
             })
         };
         let since = Instant::now();
-        while self.directories_of(Some(group)).any(runs) && since.elapsed() < STOPS_WITHIN {
+        while self.directories_of(group).any(runs) && since.elapsed() < STOPS_WITHIN {
             std::thread::sleep(TICK / 10);
         }
     }

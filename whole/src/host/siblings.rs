@@ -1,6 +1,7 @@
 //! The other containers of the same home on this host. After a reboot of home one of them may wait for hours, with changes that
 //! `--fetch` is to get. So that job first has each one check whether its deputy still answers. If not, a container
-//! without processes ends. One with processes saves their changes so far, and lives on.
+//! without processes ends. So does one that only fetches. One with other processes saves their changes so far, and
+//! lives on.
 
 use std::io::{Read, Write};
 use std::os::fd::AsFd;
@@ -47,7 +48,8 @@ impl Siblings {
             let asking = listener.incoming().map_while(Result::ok);
             for mut socket in asking.filter(|socket| check_peer(socket).is_ok()) {
                 let has_home = !lock(&files.state).is_lost && files.ping(SHORT_WAIT);
-                if !has_home && lock(&files.state).is_busy && !keeper.is_killing() {
+                let is_busy = lock(&files.state).is_busy && !saver.only_fetches();
+                if !has_home && is_busy && !keeper.is_killing() {
                     saver.save_so_far(&keeper.being_written(None));
                     // The fetch may have been interrupted.
                     let _ = socket.write_all(&[0]);

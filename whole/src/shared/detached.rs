@@ -1,11 +1,13 @@
-//! Home's records of detached jobs. Each has a directory with the job's name, until `--attach` has reported its end.
+//! Home's records of detached jobs. Each has a directory with the job's name, until `--attach` has collected it.
 
+use std::collections::HashSet;
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
+use node::api::job::shown;
 use protocol::messages::supervisor_setup::Detached;
 use serde::{Deserialize, Serialize};
 
@@ -15,13 +17,23 @@ use crate::shared::by_proc;
 const JOB: &str = "job.json";
 const STATUS: &str = "status";
 const PROBLEMS: &str = "problems";
-const PROBLEM_BYTES_MAX: u64 = 16 << 10;
+/// It exists while the host may have nothing of the job: during its start, and once its end has been reported.
+const EXPENDABLE: &str = "expendable";
+/// Beyond these bytes a problem is only counted, as an empty line.
+const PROBLEM_BYTES_MAX: u64 = 1 << 20;
 const NAME_BYTES_MAX: usize = 64;
 /// The beginning of the names of its deputies' sockets.
 pub(crate) const SOCKET: &str = "detached-";
 
 /// The error of a deputy whose connection has ended within a handover, as when the job ends just then.
 pub(crate) const CUT_SHORT: &str = "the job's handover was cut short";
+/// A part of a deputy's error if home cannot take a handover's changes.
+pub(crate) const NOT_TAKEN: &str = "the job keeps its changes";
+/// The errors of a host whose runtime of the job takes long to end, that has no directory of the job, and that has
+/// [changes to fetch](crate::life::Answer::Fetch).
+pub(crate) const STILL_SAVING: &str = "the job's changes are being saved";
+pub(crate) const FORGOTTEN: &str = "it has nothing of the job in ~/.local/state";
+pub(crate) const UNFETCHED: &str = "the job's changes have to be fetched";
 
 /// What home needs to reach a job. Later releases read it: fields are only added, with a default.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -41,6 +53,9 @@ pub struct DetachedJob {
 
 /// The open directory of a record.
 pub(crate) struct Record(File);
+
+/// The open file with a record's problems. It stays readable when another `--attach` collects the job.
+pub(crate) struct Problems(Option<File>);
 
 fn all() -> anyhow::Result<PathBuf> {
     let state = node::api::paths::state_of_user();
@@ -89,12 +104,12 @@ impl Record {
             .with_context(|| format!("make {}", all.display()))?;
         // Another start's directory is empty and not locked for a moment. Some file systems have no locks.
         let _ = turn.lock();
-        // Starts that were interrupted have left empty directories.
+        // Starts that were interrupted have left directories without a job.
         for entry in fs::read_dir(all).into_iter().flatten().flatten() {
-            let unused = File::open(entry.path())
-                .ok()
-                .filter(|it| it.try_lock().is_ok());
-            let _ = unused.map(|_locked| fs::remove_dir(entry.path()));
+            let unused = File::open(entry.path()).ok().filter(|it| {
+                it.try_lock().is_ok() && matches!(entry.path().join(JOB).try_exists(), Ok(false))
+            });
+            let _ = unused.map(|_locked| fs::remove_dir_all(entry.path()));
         }
         let path = Record::directory(name)?;
         let made = builder.create(&path);
@@ -163,26 +178,76 @@ impl Record {
         let _ = fs::write(self.path(STATUS), status.to_string());
     }
 
-    /// Keeps `lines` about the job's files for the `--attach` that sees its end.
-    pub(crate) fn add_problems(&self, lines: &[String]) {
-        let mut options = File::options();
-        let options = options.append(true).create(true).mode(0o600);
-        for line in lines {
-            let file = options.open(self.path(PROBLEMS)).ok();
-            let has_room = |it: &File| it.metadata().is_ok_and(|it| it.len() < PROBLEM_BYTES_MAX);
-            // On a full disk the host still names the changes that it has saved.
-            let _ = (file.filter(has_room)).map(|mut file| writeln!(file, "{line}"));
-        }
+    pub(crate) fn set_expendable(&self, is_expendable: bool) {
+        // Otherwise the user is told to remove the record.
+        let _ = match is_expendable {
+            true => File::create(self.path(EXPENDABLE)).and_then(|_| self.0.sync_all()),
+            false => fs::remove_file(self.path(EXPENDABLE)),
+        };
     }
 
-    pub(crate) fn problems(&self) -> Vec<String> {
-        let text = fs::read_to_string(self.path(PROBLEMS)).unwrap_or_default();
-        text.lines().map(str::to_owned).collect()
+    pub(crate) fn is_expendable(&self) -> bool {
+        self.path(EXPENDABLE).exists()
+    }
+
+    fn open_problems(&self) -> io::Result<File> {
+        let mut options = File::options();
+        let options = options.read(true).append(true).create(true).mode(0o600);
+        options.open(self.path(PROBLEMS))
+    }
+
+    /// Puts `lines` about the job's files on the disk, for the `--attach` that sees its end.
+    pub(crate) fn add_problems(&self, lines: &[String]) -> io::Result<()> {
+        if lines.is_empty() {
+            return Ok(());
+        }
+        let mut file = self.open_problems()?;
+        for line in lines {
+            let has_room = file.metadata()?.len() < PROBLEM_BYTES_MAX;
+            let line = if has_room { shown(line) } else { String::new() };
+            file.write_all((line + "\n").as_bytes())?;
+        }
+        file.sync_all().and_then(|()| self.0.sync_all())
+    }
+
+    pub(crate) fn problems(&self) -> Problems {
+        Problems(self.open_problems().ok())
     }
 
     pub(crate) fn remove(&self) {
-        // Another `--attach` has removed it.
+        // Another `--attach` has removed it. Without its first file the next start removes the rest.
+        let _ = fs::remove_file(self.path(JOB));
         let _ = fs::read_link(by_proc(&self.0)).and_then(fs::remove_dir_all);
+    }
+}
+
+impl Problems {
+    /// Returns each problem once: a handover or a fetch that is repeated reports its problems again.
+    pub(crate) fn read(&self) -> Vec<String> {
+        let mut bytes = Vec::new();
+        let failure = self
+            .0
+            .as_ref()
+            .and_then(|mut file| file.read_to_end(&mut bytes).err());
+        let (text, mut seen) = (String::from_utf8_lossy(&bytes), HashSet::new());
+        let (counted, mut named): (Vec<_>, Vec<_>) = text.lines().partition(|line| line.is_empty());
+        // Equal counts stand for different files.
+        named.retain(|line| line.starts_with(char::is_numeric) || seen.insert(*line));
+        let more = (!counted.is_empty())
+            .then(|| format!("there are {} more such problems", counted.len()));
+        let failure = failure.map(|error| format!("cannot read the job's problems: {error}"));
+        (named
+            .into_iter()
+            .map(str::to_owned)
+            .chain(more)
+            .chain(failure))
+        .collect()
+    }
+
+    /// Drops the problems that the user has been told, and may mend.
+    pub(crate) fn clear(&self) {
+        // Otherwise the next `--attach` tells them again.
+        let _ = self.0.as_ref().map(|file| file.set_len(0));
     }
 }
 

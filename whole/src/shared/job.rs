@@ -15,6 +15,8 @@ use sys::terminal::{Modes, Size};
 pub(crate) const WORD_BYTES_MAX: usize = 2 << 20;
 /// Most open files that a job inherits.
 pub(crate) const FILES_MAX: usize = 1024;
+/// Most bytes of an input that is sent [ahead](Source::Ahead).
+pub(crate) const INPUT_BYTES_MAX: u64 = 64 << 20;
 
 /// The exit status if Homenode itself fails, as of env(1).
 pub(crate) const FAILED: i32 = 125;
@@ -38,8 +40,13 @@ pub enum Work {
     Keeper,
     /// It starts its command as the container's detached job, and ends when that has been executed.
     Detach,
-    /// It writes that job's output from this `offset` on, and ends as that job does.
-    Attach { offset: u64, cancels: bool },
+    /// It writes that job's output from this `offset` on, and ends as that job does. See
+    /// [`Collector`](crate::life::Collector).
+    Attach {
+        offset: u64,
+        cancels: bool,
+        leaves_saved: bool,
+    },
     /// It removes that output.
     Forget,
 }
@@ -145,10 +152,7 @@ impl Spec {
 
     /// Returns the job's streams, the console first.
     pub(crate) fn streams(&self) -> impl Iterator<Item = Channel> {
-        let of_files = self.files.iter().filter_map(|file| match file.source {
-            Source::Stream(channel) => Some(channel),
-            _ => None,
-        });
+        let of_files = self.files.iter().filter_map(|file| file.source.channel());
         std::iter::once(Channel::Console).chain(of_files)
     }
 }
@@ -175,6 +179,19 @@ pub enum Source {
     Stream(Channel),
     /// It is both ends of a new jobserver with so many tokens.
     Tokens(u32),
+    /// It is a pipe with so many bytes, which are relayed before the command starts.
+    Ahead(u64),
+}
+
+impl Source {
+    /// Returns the kind of its stream, if it has one.
+    pub(crate) fn channel(&self) -> Option<Channel> {
+        match self {
+            Source::Stream(channel) => Some(*channel),
+            Source::Ahead(_) => Some(Channel::Input),
+            _ => None,
+        }
+    }
 }
 
 /// The kinds of relayed streams.

@@ -7,6 +7,8 @@ use std::io::{self, Read};
 /// Most bytes of one record.
 pub(crate) const BYTES_MAX: usize = u16::MAX as usize;
 const HEADER_BYTES: usize = 3;
+/// Stands for the descriptor in a message to one `--attach`. The host does not keep it, so no offset counts it.
+pub(crate) const NOTICE: u8 = 0;
 
 /// Returns the record for at most [`BYTES_MAX`] `bytes` of a `descriptor`.
 pub(crate) fn record(descriptor: u8, bytes: &[u8]) -> Vec<u8> {
@@ -28,7 +30,9 @@ pub(crate) fn replay(
             break;
         }
         show(header[0], &bytes)?;
-        *offset += (HEADER_BYTES + bytes.len()) as u64;
+        if header[0] != NOTICE {
+            *offset += (HEADER_BYTES + bytes.len()) as u64;
+        }
     }
     Ok(())
 }

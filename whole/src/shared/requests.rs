@@ -43,8 +43,6 @@ pub(crate) struct Use {
     /// Its jobs and tasks.
     pub(crate) jobs: u32,
     pub(crate) cores: u32,
-    /// Whether it has no process, and its host keeps changes that did not reach home.
-    pub(crate) has_saved: bool,
 }
 
 #[derive(Serialize, Deserialize)]

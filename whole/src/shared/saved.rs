@@ -16,7 +16,7 @@ use replica::salvage::{Departure, Origin, Outcome, Salvage};
 use serde::{Deserialize, Serialize};
 
 use crate::shared::encoding;
-pub(crate) use replay::{Replayed, replay};
+pub(crate) use replay::{Replayed, leftovers::tidy_up, replay};
 pub(crate) use shelf::{Draft, Purpose, Saved, Shelf};
 pub use summary::Summary;
 pub(crate) use summary::summarise;

@@ -22,7 +22,7 @@ pub use crate::shared::saved::Summary;
 pub use crate::shared::sockets::{Binding, Endpoint, Kind, News, Notice, Twin};
 
 /// Changes with any of these messages.
-pub const VERSION: u16 = 10;
+pub const VERSION: u16 = 11;
 /// The numbers in the first frame of each lane.
 pub const CONTROL_LANE: u64 = 1;
 pub const LOG_LANE: u64 = 2;
@@ -120,6 +120,8 @@ pub struct Welcome {
     pub pids: Vec<i32>,
     /// Changes when home reboots.
     pub boot: String,
+    /// Whether a detached job is to be cancelled if its handover fails.
+    pub cancels: bool,
 }
 
 /// The first messages of a detached job's container for each deputy.
@@ -133,6 +135,8 @@ pub enum Handover {
     /// After an inventory the answer is [`ToHost::Adopted`].
     End {
         last_job: JobId,
+        /// The last entry of the log that the handover includes.
+        reached: Seq,
         /// Whether systemd kills what is left of a login there.
         ends_at_logout: bool,
     },

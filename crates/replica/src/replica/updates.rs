@@ -10,6 +10,9 @@ use crate::messages::{Change, Found, Seq, Update};
 use crate::name::{NodeId, Place};
 use crate::node::Node;
 
+/// So many batches of writes may be missing on home's disk after a power cut: about a minute of them.
+const WRITTEN_MTIMES_MAX: usize = 128;
+
 impl Replica {
     /// Takes in an update.
     pub fn update(&mut self, update: Update) {
@@ -59,6 +62,13 @@ impl Replica {
                 let node = self.nodes.get_mut(&id);
                 node.into_iter()
                     .for_each(|node| node.edit().mtime_at_home = Some(mtime));
+            }
+            Update::Written(id, mtime) => {
+                if let Some(node) = self.nodes.get_mut(&id) {
+                    let mtimes = &mut node.edit().mtimes_saved;
+                    mtimes.drain(..mtimes.len().saturating_sub(WRITTEN_MTIMES_MAX));
+                    mtimes.push(mtime);
+                }
             }
             Update::Failed(id) => self
                 .failed

@@ -20,6 +20,8 @@ pub(super) struct Applying {
     pub(super) changed: HashMap<NodeId, u32>,
     /// The files that it has written while a process at home could do the same unseen.
     pub(super) shared: Vec<NodeId>,
+    /// See [`Mirror::take_mtimes`].
+    pub(super) mtimes: Vec<Update>,
     /// Whether the job waits for the present change, and has not seen it yet.
     pub(super) is_first: bool,
     /// See [`Mirror::note_synced`].
@@ -160,6 +162,7 @@ impl Mirror {
 
     /// The same for one file, whose stamp has been taken.
     pub(super) fn end_change_of(&mut self, id: NodeId) {
+        self.note_mtime(id);
         self.applying.changing.retain(|other| *other != id);
         self.applying
             .changed

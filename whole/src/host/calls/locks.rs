@@ -46,6 +46,9 @@ struct Table {
     held: HashMap<Key, Held>,
     /// Threads that have been let through, and may not have their lock yet.
     callers: HashMap<i32, Caller>,
+    /// The locks that a process at home had when home was last asked. A detached job does not take them while home is
+    /// away.
+    refused: HashSet<Key>,
     serial: u64,
 }
 
@@ -227,6 +230,9 @@ impl Locks {
                 return Ok(true);
             }
             self.filled.notify_one();
+            if table.refused.contains(&key) && lock(&self.files.state).replica.is_alone() {
+                return Ok(false);
+            }
             table.serial += 1;
             let raise = Lock {
                 family: *family,
@@ -262,7 +268,14 @@ impl Locks {
     fn conclude(&self, key: Key, level: Level, errno: Option<i32>) -> Option<i32> {
         // Home has removed the file, so its programs cannot find it either.
         let errno = errno.filter(|errno| *errno != libc::ESTALE);
-        if let Some(held) = lock(&self.table).held.get_mut(&key) {
+        let mut table = lock(&self.table);
+        // An answer in the place of home changes nothing about that.
+        let is_taken = table.refused.remove(&key) && lock(&self.files.state).replica.is_alone();
+        let errno = errno.or(is_taken.then_some(libc::EAGAIN));
+        table
+            .refused
+            .extend((errno == Some(libc::EAGAIN)).then_some(key));
+        if let Some(held) = table.held.get_mut(&key) {
             held.open_questions -= 1;
             if errno.is_none() {
                 (held.level, held.was_used, held.since) =
@@ -344,6 +357,7 @@ impl Locks {
             held,
             callers,
             serial,
+            ..
         } = &mut *lock(&self.table);
         callers.retain(|thread, caller| caller.may_be_in_call(*thread));
         let awaited = HashSet::from_iter(callers.values().map(|caller| caller.key));

@@ -1,6 +1,10 @@
 //! What a job does with saved changes. The leader's child is the command of `--fetch` and `--discard`.
 
 use std::fs::File;
+use std::io::Write;
+
+use node::api::job::shown;
+use serde::{Deserialize, Serialize};
 
 use crate::shared::job::{FAILED, NOT_WRITTEN};
 use crate::shared::saved::{self, Replayed};
@@ -9,17 +13,50 @@ use crate::shared::untold::{self, NAMED_MAX, say};
 /// The saved changes that a job is given.
 pub(crate) struct Saved {
     pub(crate) files: Vec<File>,
+    pub(crate) terms: Terms,
+}
+
+/// What the runtime says about them.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Terms {
+    /// The [owner](saved::Saved::owner) of each file.
+    pub(crate) owners: Vec<String>,
     /// Whether a job that has lost its home still runs on this host.
     pub(crate) are_more_to_come: bool,
+    /// Whether the changes of a detached job are left out.
+    pub(crate) spares: bool,
+    /// Whether standard output is a file that keeps conflicts for a detached job.
+    pub(crate) logs_conflicts: bool,
+}
+
+impl Saved {
+    fn replay(&self, host: &str) -> Replayed {
+        let mut told = Replayed::default();
+        for (file, owner) in self.files.iter().zip(&self.terms.owners) {
+            saved::replay(file, "/".as_ref(), (host, owner), &mut told);
+        }
+        told
+    }
 }
 
 /// Removes the incomplete files that a lost job has removed itself, before an ordinary job can take them for results.
 pub(crate) fn clean_up(saved: &Saved) {
     // One that has been changed at home meanwhile is not that job's any more.
-    saved
-        .files
-        .iter()
-        .for_each(|file| saved::replay(file, "/".as_ref(), "", &mut Replayed::default()));
+    saved.replay("");
+}
+
+/// Removes what an interrupted fetch of the `saved` changes has left.
+pub(crate) fn tidy_up(saved: &Saved) {
+    for (file, owner) in saved.files.iter().zip(&saved.terms.owners) {
+        saved::tidy_up(file, "/".as_ref(), owner);
+    }
+}
+
+/// Puts `lines` on the disk of standard output.
+fn log(lines: &[String]) -> std::io::Result<()> {
+    let mut file = std::io::stdout();
+    (lines.iter()).try_for_each(|line| writeln!(file, "{}", shown(line)))?;
+    Ok(rustix::fs::fsync(file)?)
 }
 
 fn first_of(mut lines: Vec<String>) -> impl Iterator<Item = String> {
@@ -29,21 +66,23 @@ fn first_of(mut lines: Vec<String>) -> impl Iterator<Item = String> {
 }
 
 /// Makes the `saved` changes, if they `are_wanted`. Returns the exit code, which [`is_done`] judges.
-pub(crate) fn run(
-    Saved {
-        files: saved,
-        are_more_to_come,
-    }: &Saved,
-    host: &str,
-    are_wanted: bool,
-) -> i32 {
-    let mut told = Replayed::default();
-    for file in saved.iter().filter(|_| are_wanted) {
-        saved::replay(file, "/".as_ref(), host, &mut told);
+pub(crate) fn run(saved: &Saved, host: &str, are_wanted: bool) -> i32 {
+    let Saved { files, terms } = saved;
+    let mut told = match are_wanted {
+        true => saved.replay(host),
+        false => Replayed::default(),
+    };
+    // The changes of a container with a fetch and other jobs include the drafts of that fetch.
+    if !are_wanted || files.len() > 1 {
+        tidy_up(saved);
     }
     let (code, summary) = match () {
-        () if saved.is_empty() => (0, format!("{host} has no changes that did not reach home")),
+        () if files.is_empty() && terms.spares => (0, "nothing is discarded".to_owned()),
+        () if files.is_empty() => (0, format!("{host} has no changes that did not reach home")),
         () if !are_wanted => (0, format!("the changes that {host} has kept are discarded")),
+        () if !told.errors.is_empty() && terms.logs_conflicts => {
+            (FAILED, format!("{host} keeps the changes"))
+        }
         () if !told.errors.is_empty() => (
             FAILED,
             format!(
@@ -62,12 +101,20 @@ pub(crate) fn run(
             },
         ),
     };
+    if terms.logs_conflicts && log(&told.conflicts).is_ok() {
+        told.conflicts.clear();
+    }
     say(&untold::incomplete(&told.incomplete));
     say(&Vec::from_iter(
         first_of(told.conflicts).chain(first_of(told.errors)),
     ));
     say(&[summary]);
-    if *are_more_to_come {
+    if terms.spares {
+        say(&[format!(
+            "{host} keeps the changes of a detached job until `mosexec --whole --attach NAME` collects it"
+        )]);
+    }
+    if terms.are_more_to_come {
         say(&[format!(
             "a job that has lost its home still runs on {host}: its later changes need another --fetch"
         )]);

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use sys::process::{self, Side};
 use sys::signal_sets::{self, Pending};
 
-use super::fetch::Saved;
+use super::fetch::{self, Saved};
 use super::pty::Pty;
 use super::{command, root};
 use crate::host::loan::Loan;
@@ -38,8 +38,11 @@ pub(crate) enum Report {
     Leads(i32),
     /// The command of a detached job has been executed.
     Executed,
-    /// mosexec has been killed. This process group is stopped, and is killed when the runtime has answered.
-    Abandoned(i32),
+    /// It has ended, and other processes run on.
+    Outlived,
+    /// The console is closed. This process group, or else each process, is stopped, and is killed when the runtime has
+    /// answered.
+    Abandoned(Option<i32>),
     Ended(Result<Exit, String>),
 }
 
@@ -48,6 +51,10 @@ struct Leader {
     /// `None`: mosexec has gone.
     console: Option<Console>,
     is_task: bool,
+    /// A detached job has its container to itself, and consists of all processes there.
+    is_detached: bool,
+    /// The saved changes, if it fetches them.
+    fetched: Option<Saved>,
     is_abandoned: bool,
     pty: Option<Pty>,
     /// The files that were opened by their paths.
@@ -100,7 +107,7 @@ fn jobserver(tokens: u32) -> std::io::Result<File> {
 impl Leader {
     fn start(socket: &UnixStream, master: Option<File>, loan: &Loan) -> anyhow::Result<Leader> {
         nix::sys::prctl::set_name(c"homenode-leader")?;
-        let ((mut spec, are_more_to_come), streams): ((Spec, _), _) =
+        let ((mut spec, terms), streams): ((Spec, _), _) =
             local::receive(socket).context("receive the job")?;
         let mut streams = streams.into_iter();
         let mut next_stream = || streams.next().context("a stream is missing");
@@ -108,7 +115,10 @@ impl Leader {
         local::send(socket, &Report::Leads(setsid()?.as_raw()), &[])?;
         root::show(loan)?;
         loan.adapt(&mut spec.environment);
-        let is_task = spec.work == Work::Task;
+        let (work, is_detached) = (spec.work, spec.work == Work::Detach);
+        if is_detached {
+            nix::sys::prctl::set_child_subreaper(true)?;
+        }
         let pty = spec
             .terminal
             .as_ref()
@@ -120,7 +130,7 @@ impl Leader {
         let (mut files, mut reopened) = (Vec::<OwnedFd>::new(), Vec::new());
         for file in &spec.files {
             files.push(match &file.source {
-                Source::Stream(_) => next_stream()?,
+                Source::Stream(_) | Source::Ahead(_) => next_stream()?,
                 Source::Tokens(count) => jobserver(*count).context("make a jobserver")?.into(),
                 Source::Terminal => pty
                     .as_ref()
@@ -141,13 +151,11 @@ impl Leader {
         }
         let saved = Saved {
             files: streams.map(File::from).collect(),
-            are_more_to_come,
+            terms,
         };
         // Both sides make the group, so that it exists whichever runs first. EACCES: the command has been executed.
         let enter_group = |pid: i32| _ = setpgid(Pid::from_raw(pid), Pid::from_raw(0));
-        let exec = (spec.work == Work::Detach)
-            .then(std::io::pipe)
-            .transpose()?;
+        let exec = is_detached.then(std::io::pipe).transpose()?;
         let command = match process::fork().context("fork")? {
             Side::Parent(pid) => pid,
             Side::Child => {
@@ -170,7 +178,9 @@ impl Leader {
         Ok(Leader {
             command,
             console: Some(console),
-            is_task,
+            is_task: work == Work::Task,
+            is_detached,
+            fetched: (work == Work::Fetch).then_some(saved),
             is_abandoned: false,
             pty,
             reopened,
@@ -191,6 +201,8 @@ impl Leader {
                 self.pass_signals_home(&children);
             }
             match changed {
+                // An orphan of a detached job.
+                Some((pid, _)) if pid != self.command => {}
                 Some((_, status)) if libc::WIFSTOPPED(status) => {
                     self.tell(&FromLeader::Stopped(libc::WSTOPSIG(status)))
                 }
@@ -198,6 +210,13 @@ impl Leader {
                 None => self.serve(&children, socket),
             }
         };
+        if self.is_detached {
+            self.await_orphans(&children, socket)?;
+        }
+        self.fetched
+            .take()
+            .filter(|_| libc::WIFSIGNALED(status))
+            .inspect(fetch::tidy_up);
         let since = Instant::now();
         while self.is_abandoned
             && signal_sets::kill(-self.command, 0).is_ok()
@@ -235,6 +254,21 @@ impl Leader {
         Ok(())
     }
 
+    /// Serves a detached job whose command has ended, until no other process is left.
+    fn await_orphans(&mut self, children: &Pending, socket: &UnixStream) -> std::io::Result<()> {
+        let mut report = Some(Report::Outlived);
+        loop {
+            self.pass_signals_home(children);
+            match signal_sets::changed_child() {
+                Ok(Some(_)) => {}
+                Ok(None) if let Some(report) = report.take() => local::send(socket, &report, &[])?,
+                Ok(None) => self.serve(children, socket),
+                // ECHILD.
+                Err(_) => return Ok(()),
+            }
+        }
+    }
+
     fn tell(&mut self, message: &FromLeader) {
         self.console
             .iter_mut()
@@ -268,8 +302,9 @@ impl Leader {
                     is_for_group: true,
                 };
                 self.obey(order(libc::SIGSTOP));
+                let group = Some(self.command).filter(|_| !self.is_detached);
                 // It fails only while the container ends.
-                let _ = local::send(socket, &Report::Abandoned(self.command), &[])
+                let _ = local::send(socket, &Report::Abandoned(group), &[])
                     .and_then(|()| local::receive::<()>(socket));
                 self.obey(order(libc::SIGKILL));
                 self.is_abandoned = true;
@@ -300,6 +335,10 @@ impl Leader {
             }
             ToLeader::Offer => {}
             ToLeader::HangUp => self.pty = None,
+            // It reaches all but the init and this process. ESRCH: there is no other.
+            ToLeader::Signal { signal, .. } if self.is_detached => {
+                _ = signal_sets::kill(-1, signal)
+            }
             ToLeader::Signal {
                 signal,
                 is_for_group,

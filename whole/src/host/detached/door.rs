@@ -70,9 +70,14 @@ impl Hello {
     }
 
     /// Returns the last message of a handover.
-    pub(in crate::host) fn end(self, last_job: wire::JobId) -> wire::Handover {
+    pub(in crate::host) fn end(
+        self,
+        last_job: wire::JobId,
+        reached: replica::Seq,
+    ) -> wire::Handover {
         wire::Handover::End {
             last_job,
+            reached,
             ends_at_logout: self.ends_at_logout,
         }
     }

@@ -1,5 +1,5 @@
 //! The detached job itself: its [output](crate::shared::output) and its status, which the host keeps until home has
-//! shown both.
+//! shown both. Its [`Life`] decides, and this file acts.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
@@ -10,30 +10,38 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use foldhash::HashMap;
 use nix::poll::PollFlags;
 use nix::unistd::{AccessFlags, access};
 use protocol::messages::supervisor_setup::{Detached, RuntimeSetup};
 use sys::thread::lock;
 
+use super::input;
 use super::transcript::Transcript;
 use crate::host::files::saver::RETRY_FOR;
 use crate::shared::console::{Console, ToLeader};
-use crate::shared::job::{Channel, Exit, Inherited, Source, Spec, Work};
+use crate::shared::detached::FORGOTTEN;
+use crate::shared::job::{Channel, FAILED, Inherited, Source, Spec};
+use crate::shared::life::{Action, Event, Life};
 use crate::shared::saved::Shelf;
 use crate::shared::{output, stream, threads};
 
 /// The files in its directory. The second has the status of waitpid(2) in decimal.
 const OUTPUT: &str = "output";
 const STATUS: &str = "status";
+/// The status until it is [committed](Action::CommitStatus), which then needs no room.
+const PENDING_STATUS: &str = "status.pending";
+/// A line for each conflict that fetches have met. The `--attach` that has started them may not see the job's end.
+const CONFLICTS: &str = "conflicts";
 /// The time between the SIGTERM and the SIGKILL of `--cancel`.
 const CANCELLED_WITHIN: Duration = Duration::from_secs(10);
+/// Processes that outlive the command by so much are worth a notice.
+const OUTLIVED_FOR: Duration = Duration::from_secs(2);
 /// How soon a reader that has gone is noticed, and a write to a full disk is repeated.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+pub(super) const POLL_EVERY: Duration = Duration::from_millis(500);
 
 pub(in crate::host) struct DetachedJob {
     directory: PathBuf,
-    /// Whether this runtime is to run it. Otherwise an earlier one has.
-    is_own: bool,
     /// Set when the job begins, or is found to have ended.
     transcript: OnceLock<Transcript>,
     state: Mutex<State>,
@@ -42,17 +50,16 @@ pub(in crate::host) struct DetachedJob {
 
 #[derive(Default)]
 struct State {
-    /// Set from its start until its end is on the disk.
-    running: Option<Running>,
-    temporary: Vec<PathBuf>,
-    /// Its status, and the length of its transcript at its end.
-    end: Option<(i32, u64)>,
-}
-
-struct Running {
+    life: Life,
+    /// When its command has ended, if other processes have outlived that.
+    outlived: Option<Instant>,
     /// The leader kills the job when this is closed.
     console: Option<Console>,
     pipes: Vec<Arc<Pipe>>,
+    /// See [`input::hold_open`]. Those that home has left stay open for good.
+    inputs: HashMap<u16, File>,
+    cut_inputs: Vec<File>,
+    temporary: Vec<PathBuf>,
 }
 
 /// One stream of output.
@@ -73,8 +80,7 @@ impl DetachedJob {
             setup.storage.lent.is_none(),
             "a member of a cluster takes no detached jobs: reach it with --ssh"
         );
-        let is_own = job.address.is_none();
-        let name = format!("job-{}", job.id);
+        let name = Shelf::directory_name(&job.id);
         // A runtime that has become nobody is about to lose its capabilities, and access(2) ignores those.
         let is_usable = |above: &PathBuf| {
             let nearest = above.ancestors().find(|path| path.exists());
@@ -82,16 +88,15 @@ impl DetachedJob {
         };
         let usable = Shelf::directories(setup).into_iter().filter(is_usable);
         let mut places = usable.map(|above| above.join(&name));
-        let directory = match is_own {
+        let directory = match job.address.is_none() {
             true => (places.find_map(node::cache::private_directory))
                 .context("it cannot keep the job's output: make room in ~/.local/state there")?,
-            false => places.find(|place| place.is_dir()).context(
-                "it has nothing of the job in ~/.local/state, which a machine behind --via has to share with it",
-            )?,
+            false => places.find(|place| place.is_dir()).with_context(|| {
+                format!("{FORGOTTEN}, which a machine behind --via has to share with it")
+            })?,
         };
         Ok(DetachedJob {
             directory,
-            is_own,
             transcript: OnceLock::new(),
             state: Mutex::default(),
             changed: Condvar::new(),
@@ -101,11 +106,16 @@ impl DetachedJob {
     /// Removes the directory of a job that has never been started.
     pub(in crate::host) fn remove_if_unused(&self) {
         // ENOTEMPTY: it has been.
-        let _ = self.is_own.then(|| fs::remove_dir(&self.directory));
+        let _ = (self.life() == Life::Waiting).then(|| fs::remove_dir(&self.directory));
     }
 
     pub(super) fn has_begun(&self) -> bool {
         self.directory.join(OUTPUT).exists()
+    }
+
+    /// Whether its last process has ended. Its runtime may still be saving its changes.
+    pub(super) fn has_ended(&self) -> bool {
+        self.directory.join(PENDING_STATUS).exists()
     }
 
     pub(super) fn has_recorded_end(&self) -> bool {
@@ -120,51 +130,128 @@ impl DetachedJob {
     }
 
     /// Takes in what the job's runtime has left at its end.
-    pub(in crate::host) fn read_end(&self) {
-        let found = File::open(self.directory.join(OUTPUT)).and_then(Transcript::new);
-        let bytes = found.map_or(0, |found| self.transcript.get_or_init(|| found).len());
-        lock(&self.state).end = Some((self.recorded_status().unwrap_or(libc::SIGKILL), bytes));
+    pub(in crate::host) fn read_end(&self) -> io::Result<()> {
+        let found = match File::open(self.directory.join(OUTPUT)) {
+            // The job has not begun, or its removal was cut short.
+            Err(error) if error.kind() == ErrorKind::NotFound => File::open("/dev/null"),
+            found => found,
+        };
+        let found = Transcript::new(found?)?;
+        self.transcript.get_or_init(|| found);
+        lock(&self.state).life = Life::found(self.recorded_status());
+        Ok(())
     }
 
-    /// Whether its runtime has ended without a word.
-    pub(in crate::host) fn is_lost(&self) -> bool {
-        !self.is_own && !self.has_recorded_end()
+    pub(super) fn life(&self) -> Life {
+        lock(&self.state).life
     }
 
-    /// Whether it needs its container: it runs, or only this runtime knows its end.
-    pub(super) fn is_running(&self) -> bool {
-        lock(&self.state).running.is_some()
+    /// Takes in an `event`, and does what follows from it.
+    pub(in crate::host) fn apply(&self, event: Event) -> io::Result<()> {
+        let mut state = lock(&self.state);
+        self.changed.notify_all();
+        match state.life.apply(event) {
+            Some(Action::Terminate) => {
+                for signal in [libc::SIGTERM, libc::SIGCONT] {
+                    let order = ToLeader::Signal {
+                        signal,
+                        is_for_group: true,
+                    };
+                    state.console.iter_mut().for_each(|it| it.send(&order));
+                }
+            }
+            Some(Action::Kill) => state.console = None,
+            Some(Action::CommitStatus) => {
+                let [from, to] = [PENDING_STATUS, STATUS].map(|name| self.directory.join(name));
+                fs::rename(from, to).and_then(|()| File::open(&self.directory)?.sync_all())?
+            }
+            // Another `--attach` may have done so.
+            Some(Action::Remove) if self.directory.exists() => fs::remove_dir_all(&self.directory)?,
+            Some(Action::Remove) | None => {}
+        }
+        Ok(())
     }
 
-    /// Returns when it is no longer [running](Self::is_running).
+    /// The same for an event whose action has nobody to report to. A job whose status is not committed counts as lost.
+    pub(in crate::host) fn note(&self, event: Event) {
+        let _ = self.apply(event);
+    }
+
+    /// Returns when it no longer [needs its container](Life::needs_container).
     pub(in crate::host) fn await_record(&self) {
-        let is_recorded = |state: &State| state.running.is_none();
+        let is_recorded = |state: &State| !state.life.needs_container();
         drop(threads::wait(&self.changed, &self.state, is_recorded));
     }
 
-    pub(super) fn status(&self) -> Option<i32> {
-        lock(&self.state).end.map(|(status, _)| status)
+    pub(super) fn transcript(&self) -> Option<&Transcript> {
+        self.transcript.get()
+    }
+
+    /// Waits a moment for output behind `offset`, unless the job has ended.
+    pub(super) fn await_output(&self, offset: u64) -> Life {
+        let has_news =
+            |state: &State| self.transcript.wait().len() > offset || state.life.status().is_some();
+        threads::wait_within(&self.changed, &self.state, POLL_EVERY, has_news).life
+    }
+
+    /// Records that the command has ended, and other processes run on.
+    pub(in crate::host) fn note_outlived(&self) {
+        lock(&self.state).outlived = Some(Instant::now());
+    }
+
+    pub(super) fn is_long_outlived(&self) -> bool {
+        (lock(&self.state).outlived).is_some_and(|since| since.elapsed() > OUTLIVED_FOR)
     }
 
     pub(super) fn temporary_directories(&self) -> Vec<PathBuf> {
         lock(&self.state).temporary.clone()
     }
 
-    /// Begins to keep the output of the job with this `spec`, and adds the streams for that. Returns the job's ends of
-    /// all streams.
+    /// Lets the job find the end of the input whose stream has this `index`.
+    pub(in crate::host) fn end_input(&self, index: u16) {
+        lock(&self.state).inputs.remove(&index);
+    }
+
+    /// Records that the open inputs will never end: home has left.
+    pub(super) fn cut_input(&self) {
+        let State {
+            inputs, cut_inputs, ..
+        } = &mut *lock(&self.state);
+        cut_inputs.extend(inputs.drain().map(|(_, file)| file));
+    }
+
+    pub(super) fn has_lost_input(&self) -> bool {
+        !lock(&self.state).cut_inputs.is_empty()
+    }
+
+    /// Opens the file to which a fetch adds its conflicts.
+    pub(in crate::host) fn open_conflicts(&self) -> io::Result<File> {
+        (File::options().append(true).create(true)).open(self.directory.join(CONFLICTS))
+    }
+
+    pub(super) fn conflicts(&self) -> Vec<String> {
+        let text = fs::read_to_string(self.directory.join(CONFLICTS)).unwrap_or_default();
+        text.lines().map(str::to_owned).collect()
+    }
+
+    /// Begins to keep the output of the job with this `spec`. It replaces the console among the job's ends of its
+    /// `streams`, and adds those for the output.
     pub(in crate::host) fn begin(
         self: &Arc<Self>,
         spec: &mut Spec,
-    ) -> anyhow::Result<Vec<OwnedFd>> {
+        streams: &mut Vec<OwnedFd>,
+    ) -> anyhow::Result<()> {
         ensure!(
-            self.is_own,
+            self.life() == Life::Waiting,
             "the runtime for the job has ended, or refuses connections from this machine"
         );
+        let inputs = input::hold_open(spec, &streams[1..]).context("open the job's input")?;
         let transcript = (File::create_new(self.directory.join(OUTPUT)).and_then(Transcript::new))
             .context("make the file for the job's output")?;
         self.transcript.get_or_init(|| transcript);
         let (console, of_leader) = UnixStream::pair()?;
-        let (mut of_job, mut pipes) = (vec![of_leader.into()], Vec::new());
+        let (console, mut pipes) = (Console::new(console)?, Vec::new());
+        streams[0] = of_leader.into();
         for descriptor in [1, 2] {
             let (file, theirs) = stream::ends(Channel::Log)?;
             let pipe = Arc::new(Pipe {
@@ -183,16 +270,14 @@ impl DetachedJob {
                 numbers: vec![descriptor.into()],
                 source: Source::Stream(Channel::Log),
             });
-            of_job.push(theirs);
+            streams.push(theirs);
             pipes.push(pipe);
         }
         let mut state = lock(&self.state);
         state.temporary = spec.temporary_directories().collect();
-        state.running = Some(Running {
-            console: Some(Console::new(console)?),
-            pipes,
-        });
-        Ok(of_job)
+        (state.console, state.pipes, state.inputs) = (Some(console), pipes, inputs);
+        drop(state);
+        Ok(self.apply(Event::Began)?)
     }
 
     fn push(&self, descriptor: u8, bytes: &[u8]) {
@@ -231,133 +316,67 @@ impl DetachedJob {
         );
         self.push(2, notice.as_bytes());
         while transcript.flush().is_err() {
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_EVERY);
         }
     }
 
-    /// Records that the job's first process has ended with this `status`, behind all that it has written.
-    pub(in crate::host) fn finish(&self, status: i32) {
-        let pipes = (lock(&self.state).running.as_ref()).map(|running| running.pipes.clone());
-        for pipe in pipes.unwrap_or_default() {
+    /// Records that the job's last process has ended, behind all that it has written. `exit`: the command's status, or
+    /// why it could not be started.
+    pub(in crate::host) fn finish(&self, exit: Result<i32, &String>) {
+        let pipes = std::mem::take(&mut lock(&self.state).pipes);
+        for pipe in pipes {
             let mut left = sys::room::unread(&pipe.file).unwrap_or(0);
             while let Some(bytes @ 1..) = self.read(&pipe).filter(|_| left > 0) {
                 left = left.saturating_sub(bytes);
             }
         }
-        let is_recorded = self.record_end(status).is_ok();
-        let mut state = lock(&self.state);
-        state.end = Some((status, self.transcript.wait().len()));
-        state.running.take_if(|_| is_recorded);
-        self.changed.notify_all();
+        let status = exit.unwrap_or_else(|why| {
+            self.push(2, format!("mosexec: {why:.1000}\n").as_bytes());
+            FAILED << 8
+        });
+        self.note(Event::Emptied(status));
     }
 
-    /// A status on the disk says that the output is complete.
-    fn record_end(&self, status: i32) -> io::Result<()> {
-        self.transcript.wait().sync()?;
-        let mut file = File::create(self.directory.join(STATUS))?;
+    /// Puts the output of a finished job on the disk. It waits for room, unless the job is collected, or the container
+    /// `is_ending`.
+    pub(in crate::host) fn persevere(&self, is_ending: impl Fn() -> bool) {
+        let since = Instant::now();
+        while self.life().needs_container() {
+            if self
+                .transcript
+                .wait()
+                .sync()
+                .and_then(|()| self.write_status())
+                .is_ok()
+            {
+                self.note(Event::OutputSynced);
+            } else if is_ending() || since.elapsed() > RETRY_FOR {
+                self.note(Event::OutputAbandoned);
+            } else {
+                std::thread::sleep(POLL_EVERY);
+            }
+        }
+    }
+
+    fn write_status(&self) -> io::Result<()> {
+        // Under this lock no file is made in a directory that is being removed.
+        let state = lock(&self.state);
+        let status = state.life.status().ok_or(ErrorKind::InvalidInput)?;
+        let mut file = File::create(self.directory.join(PENDING_STATUS))?;
         file.write_all(status.to_string().as_bytes())?;
         file.sync_all()
     }
 
-    /// Waits until the disk has room for the end of a finished job, unless the job is collected, or the container
-    /// `is_ending`.
-    pub(in crate::host) fn persevere(&self, is_ending: impl Fn() -> bool) {
-        let since = Instant::now();
-        while self.is_running() {
-            std::thread::sleep(LOOK_EVERY);
-            let is_vain = is_ending() || since.elapsed() > RETRY_FOR;
-            // Under this lock no file is made in a directory that is being removed.
-            let mut state = lock(&self.state);
-            let status = state.end.map(|(status, _)| status);
-            (state.running)
-                .take_if(|_| status.is_some_and(|it| self.record_end(it).is_ok()) || is_vain);
-            self.changed.notify_all();
-        }
-    }
-
-    /// Does the `work` of a job that has no process, and has these `streams`.
-    pub(in crate::host) fn serve(
-        self: &Arc<Self>,
-        work: Work,
-        streams: Vec<OwnedFd>,
-    ) -> anyhow::Result<Exit> {
-        let Work::Attach { offset, cancels } = work else {
-            let mut state = lock(&self.state);
-            let has_ended = state.end.is_some();
-            state.running.take_if(|_| has_ended);
-            drop(state);
-            self.changed.notify_all();
-            return match fs::remove_dir_all(&self.directory) {
-                Err(error) if error.kind() != ErrorKind::NotFound => {
-                    Err(error).context("remove the job's output")
-                }
-                _ => Ok(Exit::default()),
-            };
-        };
-        let [console, out] = <[_; 2]>::try_from(streams)
-            .ok()
-            .context("a stream is missing")?;
-        if cancels {
-            let job = Arc::clone(self);
-            threads::spawn("cancel", move || job.cancel())?;
-        }
-        let status = self
-            .follow(offset, &console, out.into())
-            .context("pass the job's output on")?;
-        Ok(Exit {
-            status,
-            ..Exit::default()
-        })
-    }
-
-    /// Sends SIGTERM to the job, and has it killed unless it ends in time.
+    /// Sends SIGTERM to the job's processes, and has them killed unless they end in time.
     pub(super) fn cancel(&self) {
-        let order = |signal| ToLeader::Signal {
-            signal,
-            is_for_group: true,
-        };
-        if let Some(console) = lock(&self.state)
-            .running
-            .as_mut()
-            .and_then(|it| it.console.as_mut())
-        {
-            [libc::SIGTERM, libc::SIGCONT]
-                .into_iter()
-                .for_each(|signal| console.send(&order(signal)));
-        }
-        let has_ended = |state: &State| state.running.is_none() || state.end.is_some();
-        let mut state =
-            threads::wait_within(&self.changed, &self.state, CANCELLED_WITHIN, has_ended);
-        state
-            .running
-            .iter_mut()
-            .for_each(|running| running.console = None);
-    }
-
-    /// Copies the output from `offset` on to `out`, for as long as mosexec has its `console`. Returns the job's status.
-    fn follow(&self, mut offset: u64, console: &OwnedFd, mut out: File) -> io::Result<i32> {
-        let transcript = self.transcript.get().ok_or(ErrorKind::NotFound)?;
-        loop {
-            let has_news = |state: &State| transcript.len() > offset || state.end.is_some();
-            let state = threads::wait_within(&self.changed, &self.state, LOOK_EVERY, has_news);
-            let (end, bytes) = (
-                state.end,
-                state.end.map_or(transcript.len(), |(_, bytes)| bytes),
-            );
-            drop(state);
-            if let Some((status, _)) = end.filter(|_| offset >= bytes) {
-                return Ok(status);
-            }
-            let [has_gone] = threads::poll(
-                [Some((console.as_fd(), PollFlags::POLLIN))],
-                Some(Duration::ZERO),
-            );
-            if !has_gone.is_empty() {
-                return Err(ErrorKind::BrokenPipe.into());
-            }
-            let part = transcript.read(offset, bytes.max(offset))?;
-            out.write_all(&part)?;
-            offset += part.len() as u64;
-        }
+        self.note(Event::Cancelled);
+        let has_ended = |state: &State| !matches!(state.life, Life::Running(_));
+        drop(threads::wait_within(
+            &self.changed,
+            &self.state,
+            CANCELLED_WITHIN,
+            has_ended,
+        ));
+        self.note(Event::GraceExpired);
     }
 }

@@ -14,6 +14,7 @@ use protocol::{Kind, Lane, LaneError, Receiver, Secret, Sender};
 
 use super::door::{self, Hello};
 use super::job::DetachedJob;
+use crate::shared::detached::STILL_SAVING;
 use crate::shared::{interfaces, threads, wire};
 
 /// How long each address of the job's machine is tried.
@@ -111,20 +112,18 @@ impl Relay {
             control.1.recv()?;
             Ok(Some(Relay([control, log])))
         };
+        let is_ending = |error: &anyhow::Error| {
+            (error.downcast_ref()).is_some_and(|error| !matches!(error, LaneError::Silent))
+        };
         let since = Instant::now();
         loop {
             match visit() {
-                // It is ending.
-                Err(error)
-                    if since.elapsed() < ENDS_WITHIN
-                        && error.downcast_ref().is_some_and(|error: &LaneError| {
-                            !matches!(error, LaneError::Silent)
-                        }) =>
-                {
+                Err(error) if is_ending(&error) && since.elapsed() < ENDS_WITHIN => {
                     std::thread::sleep(PAUSE)
                 }
                 // The machine of a job that is over need not answer.
                 Err(_) if kept.has_recorded_end() => return Ok(None),
+                Err(error) if is_ending(&error) && kept.has_ended() => bail!(STILL_SAVING),
                 reached => {
                     return reached
                         .with_context(|| format!("reach the job on {}", address.machine));

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, Once};
 use std::time::{Duration, Instant};
 
@@ -41,6 +42,9 @@ pub(crate) struct Saver {
     provisional: Mutex<Option<Saved>>,
     /// Whether the container has ended, and has tried to save all that home lacks.
     rest: Once,
+    /// Whether all that home may lack is the work of fetches. That is not saved: their own saved changes stay until
+    /// home has it, and a fetch can be repeated.
+    only_fetches: AtomicBool,
 }
 
 /// A salvage on its way to the shelf.
@@ -102,11 +106,19 @@ impl Saver {
             unsaved: Mutex::default(),
             provisional: Mutex::default(),
             rest: Once::new(),
+            only_fetches: true.into(),
         }
     }
 
     /// Records the command of a job that starts. `is_lone`: no other job runs.
     pub(crate) fn note_job(&self, spec: &Spec, is_lone: bool) {
+        let is_settled = self.files.with(|state| {
+            !state.is_busy
+                && state.acknowledged >= state.replica.head()
+                && !state.replica.has_failures()
+        });
+        let only_fetches = spec.work.is_about_saved() && (is_settled || self.only_fetches());
+        self.only_fetches.store(only_fetches, SeqCst);
         lock(&self.commands).retain(|_| !is_lone);
         let words = Vec::from_iter(spec.command.iter().map(|word| word.to_string_lossy()));
         let command = words
@@ -119,8 +131,18 @@ impl Saver {
         );
     }
 
+    pub(crate) fn only_fetches(&self) -> bool {
+        self.only_fetches.load(SeqCst)
+    }
+
+    /// Whether the shelf has all changes that the replica has given up.
+    pub(crate) fn has_saved_all(&self) -> bool {
+        let _turn = lock(&self.provisional);
+        lock(&self.unsaved).is_empty()
+    }
+
     /// Records the commands whose `saved` changes a job fetches.
-    pub(crate) fn note_fetch(&self, saved: &File) {
+    pub(crate) fn note_fetch(&self, saved: &Saved) {
         self.add_commands(saved::summarise(saved).commands);
     }
 
@@ -136,10 +158,14 @@ impl Saver {
     /// Takes back the `saved` changes that a job was given. They are removed if it `is_done` with them, and home has
     /// made what it has done.
     pub(crate) fn retire(&self, mut saved: Vec<Saved>, is_done: bool) {
-        let (is_lost, has_failures) = self
-            .files
-            .with(|state| (state.is_lost, state.replica.has_failures()));
-        saved.retain(|_| is_done && !is_lost);
+        let (is_lost, has_failures) = self.files.with(|state| {
+            (
+                state.is_lost || state.replica.is_alone(),
+                state.replica.has_failures(),
+            )
+        });
+        // An `--attach` would not find what this container saves again.
+        saved.retain(|saved| is_done && !is_lost && !(has_failures && saved.is_awaited));
         match has_failures {
             true => lock(&self.superseded).extend(saved),
             false => saved.into_iter().for_each(Saved::remove),
@@ -150,7 +176,10 @@ impl Saver {
     fn snapshot(&self, unmade: Unmade, incomplete: &[NodeId]) -> Snapshot {
         let commands = lock(&self.commands).clone();
         let mut state = lock(&self.files.state);
-        let salvage = state.replica.salvage(unmade, incomplete);
+        let salvage = match unmade != Unmade::Failed && self.only_fetches() {
+            true => Salvage::default(),
+            false => state.replica.salvage(unmade, incomplete),
+        };
         let spools = state.spools_of(&salvage);
         Snapshot {
             salvage,
@@ -235,11 +264,7 @@ impl Saver {
     /// Tells home what is on the shelf, and the `failure` to add to that.
     pub(crate) fn tell(&self, failure: Option<String>) {
         let saved = self.shelf.take(Purpose::Changes);
-        let summaries = saved
-            .iter()
-            .take(NAMED_MAX)
-            .map(|saved| saved::summarise(&saved.file))
-            .collect();
+        let summaries = saved.iter().take(NAMED_MAX).map(saved::summarise).collect();
         self.files.home.send(&ToHome::Saved { summaries, failure });
     }
 
@@ -255,6 +280,7 @@ impl Saver {
         self.rest.call_once(|| {
             // Before the others are saved, so that one of them has a change that is withdrawn meanwhile.
             let mut rest = self.take(Unmade::Unconfirmed);
+            rest.superseded.retain(|_| !self.only_fetches());
             rest.superseded.extend(lock(&self.provisional).take());
             let departures = std::mem::take(&mut rest.salvage.cleanup);
             if !departures.is_empty() {

@@ -3,6 +3,7 @@
 //! It changes or removes only a file that it recognises by its [`Marks`]. Beside any other it puts the job's version.
 
 mod content;
+pub(super) mod leftovers;
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -38,6 +39,8 @@ pub(crate) struct Replayed {
 struct Replay<'a> {
     root: &'a Path,
     host: &'a str,
+    /// Tells its drafts from those of other changes.
+    owner: &'a str,
     source: &'a File,
     /// Files that wait for their new names, by their inode numbers.
     sheltered: HashMap<u32, PathBuf>,
@@ -88,8 +91,9 @@ fn make_parent(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), fs::create_dir_all)
 }
 
-/// Makes the changes of `source` below `root`. Conflicting files are named after the `host`.
-pub(crate) fn replay(source: &File, root: &Path, host: &str, told: &mut Replayed) {
+/// Makes the changes of `source` below `root`. Conflicting files are named after the `host`, and drafts after the
+/// [`owner`](super::Saved::owner).
+pub(crate) fn replay(source: &File, root: &Path, (host, owner): (&str, &str), told: &mut Replayed) {
     let mut contents = match super::read(source) {
         Ok(contents) => contents,
         Err(error) => return told.errors.push(format!("read the saved changes: {error}")),
@@ -97,8 +101,9 @@ pub(crate) fn replay(source: &File, root: &Path, host: &str, told: &mut Replayed
     let mut replay = Replay {
         root,
         host,
+        owner,
         source,
-        sheltered: HashMap::default(),
+        sheltered: leftovers::sweep(&contents, root, owner),
         drafts: HashMap::default(),
         diverted: Vec::new(),
         told,
@@ -179,12 +184,17 @@ impl Replay<'_> {
             .flat_map(|of| of.paths.iter().map(move |path| (path, of)));
         let mut paths = Vec::from_iter(paths);
         paths.sort_by_key(|(path, _)| Reverse(Path::new(path).components().count()));
-        for departure in departures {
-            // An earlier fetch has been cut short.
-            let waiting = self
-                .shelter(departure)
-                .filter(|(_, path)| find(path).is_some());
-            self.sheltered.extend(waiting);
+        for departure in departures.iter().filter(|it| it.shelter.is_none()) {
+            // The job has removed it since a handover that was cut short.
+            let waiting = departure
+                .marks
+                .ino
+                .and_then(|ino| self.sheltered.remove(&ino));
+            if let Some(path) = waiting.filter(|path| is_recognised(path, &departure.marks)) {
+                self.attempt(path.as_os_str(), |replay| {
+                    replay.take_away(&path, departure)
+                });
+            }
         }
         let mut kept = BTreeSet::new();
         for (saved, departure) in paths {
@@ -209,10 +219,7 @@ impl Replay<'_> {
     /// Returns the inode number of a file that gets a new name, and where it waits for that.
     fn shelter(&self, departure: &Departure) -> Option<(u32, PathBuf)> {
         let (directory, ino) = departure.shelter.as_ref().zip(departure.marks.ino)?;
-        Some((
-            ino,
-            self.path(directory).join(format!(".homenode-fetch-{ino}")),
-        ))
+        Some((ino, self.path(directory).join(leftovers::shelter_name(ino))))
     }
 
     fn take_away(&mut self, path: &Path, departure: &Departure) -> io::Result<()> {

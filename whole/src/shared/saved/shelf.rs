@@ -8,6 +8,8 @@ use std::time::{Duration, SystemTime};
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use tempfile::NamedTempFile;
 
+use crate::shared::life::Changes;
+
 /// How long the draft of a runtime that has been killed is kept.
 const DRAFT_KEPT_FOR: Duration = Duration::from_mins(1);
 const DRAFT: &str = "draft";
@@ -40,6 +42,10 @@ pub(crate) struct Draft(NamedTempFile);
 pub(crate) struct Saved {
     pub(crate) file: File,
     path: PathBuf,
+    /// The end of its name, which marks the drafts of its fetches: the id of a detached job, or else a time.
+    pub(crate) owner: String,
+    /// Whether it is that of a detached job which is not collected, and has another container.
+    pub(crate) is_awaited: bool,
 }
 
 impl Draft {
@@ -49,13 +55,6 @@ impl Draft {
 }
 
 impl Saved {
-    fn open(path: PathBuf) -> Option<Saved> {
-        // NFS locks only files that are open for writing.
-        let file = File::options().read(true).write(true).open(&path).ok()?;
-        let is_taken = matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock));
-        (!is_taken && path.exists()).then_some(Saved { file, path })
-    }
-
     pub(crate) fn remove(self) {
         // Otherwise the next fetch finds that home has these changes.
         let _ = fs::remove_file(self.path);
@@ -90,6 +89,32 @@ impl Shelf {
         lasting.into_iter().chain(cache).collect()
     }
 
+    /// Returns the name of the directory that has the output of the detached job with this `id`, until that is
+    /// collected. It is in one of the [directories](Self::directories).
+    pub(crate) fn directory_name(id: &str) -> String {
+        format!("job-{id}")
+    }
+
+    fn describe(&self, file: File, path: PathBuf) -> Saved {
+        let stem = path.file_stem().unwrap_or_default().to_string_lossy();
+        let owner = stem.rsplit('-').next().unwrap_or_default().to_owned();
+        let has_job = |above: &PathBuf| above.join(Shelf::directory_name(&owner)).exists();
+        Saved {
+            is_awaited: self.job.is_none() && self.directories.iter().any(has_job),
+            file,
+            path,
+            owner,
+        }
+    }
+
+    /// Takes a file, unless somebody else has.
+    fn open(&self, path: PathBuf) -> Option<Saved> {
+        // NFS locks only files that are open for writing.
+        let file = File::options().read(true).write(true).open(&path).ok()?;
+        let is_taken = matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock));
+        (!is_taken && path.exists()).then(|| self.describe(file, path))
+    }
+
     /// Begins a file in each directory in turn.
     pub(crate) fn drafts(&self) -> impl Iterator<Item = io::Result<Draft>> {
         let directories = self
@@ -116,28 +141,44 @@ impl Shelf {
         if purpose == Purpose::Cleanup {
             path.set_extension(CLEANUP);
         }
-        Ok(Saved {
-            file: draft.persist(&path)?,
-            path,
-        })
+        let file = draft.persist(&path)?;
+        // Some file systems cannot sync a directory.
+        let _ = path.parent().map(|above| File::open(above)?.sync_all());
+        Ok(self.describe(file, path))
     }
 
     fn has(&self, path: &Path) -> bool {
         let stem = path.file_stem().unwrap_or_default().as_encoded_bytes();
         match &self.job {
-            Some(job) => stem.ends_with(job.as_bytes()),
+            // The job's directory has that ending, too.
+            Some(job) => stem.ends_with(job.as_bytes()) && !path.is_dir(),
             None => has_prefix(path, &self.key),
         }
     }
 
-    /// Returns the files that no job or container has taken, the oldest first.
-    pub(crate) fn take(&self, purpose: Purpose) -> Vec<Saved> {
+    /// Returns all in its directories, the oldest changes first.
+    fn paths(&self) -> Vec<PathBuf> {
         let entries = self
             .directories
             .iter()
             .filter_map(|directory| fs::read_dir(directory).ok());
         let mut paths = Vec::from_iter(entries.flatten().flatten().map(|entry| entry.path()));
         paths.sort_by(|one, other| one.file_name().cmp(&other.file_name()));
+        paths
+    }
+
+    /// Returns whether it has changes, and whether a fetch has taken any of them.
+    pub(crate) fn changes(&self) -> Changes {
+        let own = Vec::from_iter(self.paths().into_iter().filter(|path| self.has(path)));
+        match () {
+            () if own.is_empty() => Changes::AtHome,
+            () if own.into_iter().all(|path| self.open(path).is_some()) => Changes::Saved,
+            () => Changes::InTransit,
+        }
+    }
+
+    /// Returns the files that no job or container has taken, the oldest first.
+    pub(crate) fn take(&self, purpose: Purpose) -> Vec<Saved> {
         let is_abandoned = |path: &Path| {
             let age = fs::metadata(path)
                 .ok()
@@ -145,14 +186,14 @@ impl Shelf {
             age.is_some_and(|age| age > DRAFT_KEPT_FOR)
         };
         let mut own = Vec::new();
-        for path in paths {
+        for path in self.paths() {
             let is_cleanup = path
                 .extension()
                 .is_some_and(|extension| extension == CLEANUP);
             if has_prefix(&path, DRAFT) && is_abandoned(&path) {
-                Saved::open(path).into_iter().for_each(Saved::remove);
+                self.open(path).into_iter().for_each(Saved::remove);
             } else if self.has(&path) && is_cleanup == (purpose == Purpose::Cleanup) {
-                own.extend(Saved::open(path));
+                own.extend(self.open(path));
             }
         }
         own

@@ -1,12 +1,13 @@
 //! What the user is told of one file of saved changes.
 
 use std::fmt;
-use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use replica::Kind;
 use serde::{Deserialize, Serialize};
+
+use super::Saved;
 
 /// Most files that it names.
 const NAMED_MAX: usize = 3;
@@ -28,10 +29,16 @@ pub struct Summary {
     /// The first of the files, and the number of all.
     named: Vec<String>,
     files: usize,
+    /// See [`Saved::is_awaited`].
+    is_awaited: bool,
 }
 
-/// Describes a `file` of saved changes. `--fetch` tells if it is damaged.
-pub(crate) fn summarise(file: &File) -> Summary {
+/// Describes a file of saved changes. `--fetch` tells if it is damaged.
+pub(crate) fn summarise(
+    Saved {
+        file, is_awaited, ..
+    }: &Saved,
+) -> Summary {
     let contents = super::read(file).unwrap_or_default();
     let made = contents.outcomes.iter().map(|(outcome, _)| outcome);
     let made = made
@@ -55,6 +62,7 @@ pub(crate) fn summarise(file: &File) -> Summary {
         files: named.len() + paths.count(),
         named,
         commands: contents.commands,
+        is_awaited: *is_awaited,
     }
 }
 
@@ -82,8 +90,15 @@ impl fmt::Display for Summary {
             write!(f, ": {}", self.named.join(", "))?;
         }
         match self.files.saturating_sub(self.named.len()) {
-            0 => Ok(()),
-            more => write!(f, " and {more} more"),
+            0 => {}
+            more => write!(f, " and {more} more")?,
+        }
+        match self.is_awaited {
+            true => write!(
+                f,
+                " (a detached job: --attach gets them, too, and --discard spares them)"
+            ),
+            false => Ok(()),
         }
     }
 }

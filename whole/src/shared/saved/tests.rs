@@ -12,7 +12,7 @@ const VERSION_1: &[u8] = include_bytes!("version-1.bin");
 fn fetch(bytes: &[u8], root: &std::path::Path) -> Replayed {
     let (mut file, mut told) = (tempfile::tempfile().unwrap(), Replayed::default());
     file.write_all(bytes).unwrap();
-    replay(&file, root, "host", &mut told);
+    replay(&file, root, ("host", "owner"), &mut told);
     told
 }
 

@@ -4,7 +4,6 @@
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -12,7 +11,7 @@ use foldhash::{HashMap, HashSet};
 use replica::salvage::{Origin, Outcome};
 use replica::{Kind, Time};
 
-use super::{Replay, find, has_part, is_complete, is_recognised, mtime};
+use super::{Replay, find, has_part, is_complete, is_recognised, leftovers, mtime};
 use crate::shared::saved::{Contents, written_pieces};
 
 /// Whether the file at `path` has nothing but the first bytes of an `outcome`, which are at this `offset` of `source`.
@@ -131,10 +130,7 @@ impl Replay<'_> {
             .rev()
             .skip_while(|directory| !directory.starts_with(self.root));
         let directory = below_root.take_while(stays).last().unwrap_or(self.root);
-        let name = blake3::hash(outcome.paths[0].as_bytes()).to_hex();
-        let draft = directory.join(format!(".homenode-fetch-{}", &name[..16]));
-        // An earlier fetch may have been cut short.
-        let _ = fs::remove_file(&draft);
+        let draft = directory.join(leftovers::draft_name(self.owner, &outcome.paths[0]));
         let file = File::options()
             .write(true)
             .create_new(true)
