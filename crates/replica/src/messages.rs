@@ -98,6 +98,8 @@ pub enum Update {
     Prefetched(Vec<NodeId>),
     /// Home keeps a file that the job has written and then removed. It has this mtime there.
     Spared(NodeId, Time),
+    /// The job's writes have given an unfinished file this mtime. After a power cut nobody dates the file back.
+    Written(NodeId, Time),
     /// A change of this file in the present batch has failed. The replica keeps the job's version.
     Failed(NodeId),
     /// Jobs that still run have a part in the failures of these files, so the next withdrawal leaves them out.

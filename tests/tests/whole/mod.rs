@@ -5,6 +5,7 @@ mod confined;
 mod conflicts;
 mod crashes;
 mod detached;
+mod detached_lives;
 mod file_systems;
 mod files;
 mod gpu;

@@ -19,7 +19,7 @@ const PREFETCHED_BYTES_MAX: usize = 256 << 10;
 const PIDS_MAX: usize = 64 << 10;
 
 /// Returns the first message for a host, which describes this machine and its `root`.
-pub(super) fn welcome(root: Found) -> anyhow::Result<Welcome> {
+pub(super) fn welcome(root: Found, cancels: bool) -> anyhow::Result<Welcome> {
     let mut pids = Vec::from_iter(sys::proc_text::processes().take(PIDS_MAX));
     pids.sort_unstable();
     Ok(Welcome {
@@ -30,6 +30,7 @@ pub(super) fn welcome(root: Found) -> anyhow::Result<Welcome> {
             .into(),
         identity: blake3::hash(node::api::paths::machine().as_bytes()).into(),
         pids,
+        cancels,
         boot: sys::proc_text::read("/proc/sys/kernel/random/boot_id").unwrap_or_default(),
     })
 }

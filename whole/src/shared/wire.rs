@@ -118,6 +118,8 @@ pub struct Welcome {
     pub pids: Vec<i32>,
     /// Changes when home reboots.
     pub boot: String,
+    /// Whether a detached job is to be cancelled if its handover fails.
+    pub cancels: bool,
 }
 
 /// The first messages of a detached job's container for each deputy.
@@ -131,6 +133,8 @@ pub enum Handover {
     /// After an inventory the answer is [`ToHost::Adopted`].
     End {
         last_job: JobId,
+        /// The last entry of the log that the handover includes.
+        reached: Seq,
         /// Whether systemd kills what is left of a login there.
         ends_at_logout: bool,
     },
