@@ -419,7 +419,7 @@ impl Jobs {
             services.files.upload_due.notify_one();
             if let Some(detached) = detached {
                 detached::report_incomplete(&services, &report.1);
-                detached.finish(report.0.as_ref().map(|exit| exit.status));
+                detached.finish(report.0.as_ref());
                 services.conclude();
                 detached::report_end(&services);
                 detached.persevere(|| services.keeper.is_killing());

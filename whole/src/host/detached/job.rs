@@ -21,7 +21,7 @@ use super::transcript::Transcript;
 use crate::host::files::saver::RETRY_FOR;
 use crate::shared::console::{Console, ToLeader};
 use crate::shared::detached::FORGOTTEN;
-use crate::shared::job::{Channel, FAILED, Inherited, Source, Spec};
+use crate::shared::job::{Channel, Exit, FAILED, Inherited, Source, Spec};
 use crate::shared::life::{Action, Event, Life};
 use crate::shared::saved::Shelf;
 use crate::shared::{output, stream, threads};
@@ -320,9 +320,9 @@ impl DetachedJob {
         }
     }
 
-    /// Records that the job's last process has ended, behind all that it has written. `exit`: the command's status, or
+    /// Records that the job's last process has ended, behind all that it has written. `exit`: the command's end, or
     /// why it could not be started.
-    pub(in crate::host) fn finish(&self, exit: Result<i32, &String>) {
+    pub(in crate::host) fn finish(&self, exit: Result<&Exit, &String>) {
         let pipes = std::mem::take(&mut lock(&self.state).pipes);
         for pipe in pipes {
             let mut left = sys::room::unread(&pipe.file).unwrap_or(0);
@@ -330,10 +330,12 @@ impl DetachedJob {
                 left = left.saturating_sub(bytes);
             }
         }
-        let status = exit.unwrap_or_else(|why| {
-            self.push(2, format!("mosexec: {why:.1000}\n").as_bytes());
-            FAILED << 8
-        });
+        let (status, lines) = match exit {
+            Ok(exit) => (exit.status, [&exit.problems[..], &exit.remarks].concat()),
+            Err(why) => (FAILED << 8, vec![why.clone()]),
+        };
+        let say = |line: &String| self.push(2, format!("mosexec: {line:.1000}\n").as_bytes());
+        lines.iter().for_each(say);
         self.note(Event::Emptied(status));
     }
 
