@@ -137,13 +137,14 @@ fn a_fetch_that_waits_for_a_stopped_runtime_ends_with_its_container() {
 }
 
 /// Defines `behind COMMANDS`, which runs a job on the disk `small`. Home fills that disk when the job has started, so
-/// the job's writes succeed. The job's messages are in `said`.
+/// the job's writes succeed. It has read their bytes before, so they are made before home reports the first failure. The
+/// job's messages are in `said`.
 const FILLED: &str = r#"head -c 3000000 /dev/urandom > given; mkdir small
 cat > filled <<'END'
 mount -t tmpfs -o size=4m none small; cd small
 behind() {
     rm -f ../begun ../go; : > filler
-    $W sh -c "touch ../begun; until [ -e ../go ]; do sleep 0.02; done; $1" 2> ../said &
+    $W sh -c "cp ../given /dev/null; touch ../begun; until [ -e ../go ]; do sleep 0.02; done; $1" 2> ../said &
     until [ -e ../begun ]; do sleep 0.02; done; cat ../given ../given 2> /dev/null > filler; touch ../go; wait $!
     echo $?
 }
