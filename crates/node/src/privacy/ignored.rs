@@ -112,7 +112,11 @@ impl Rules {
             own = top.join(read(&own)?.strip_prefix("gitdir:")?.trim());
         }
         let common = own.join(read(&own.join("commondir"))?.trim());
-        let variable = |name| Some(PathBuf::from(std::env::var_os(name).filter(|it| it != "")?));
+        let variable = |name| {
+            Some(PathBuf::from(
+                std::env::var_os(name).filter(|it| !it.is_empty())?,
+            ))
+        };
         let of_user = variable("XDG_CONFIG_HOME").or(home.map(|home| home.join(".config")));
         let mut excludes = vec![common.join("info/exclude")];
         excludes.extend(of_user.as_ref().map(|at| at.join("git/ignore")));
