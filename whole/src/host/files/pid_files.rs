@@ -196,7 +196,9 @@ impl Files {
             ..SetAttr::default()
         };
         match after.len() < before.len() {
-            true => self.call(|replica| replica.by(author, |it| it.set_attr(id, cut, clock::now()).map(drop))),
+            true => self.call(|replica| {
+                replica.by(author, |it| it.set_attr(id, cut, clock::now()).map(drop))
+            }),
             false => Ok(()),
         }
     }
