@@ -11,7 +11,7 @@ const WORDS: [&str; 3] = ["pid", "pids", "pidfile"];
 /// What the name of a file says of the numbers in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// The first is a pid, and others may be.
+    /// A number that is its first line is a pid, and others may be.
     Pid,
     /// The file is a lock, and may have the pid of its holder.
     Lock,

@@ -34,6 +34,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(2);
 
 /// What the leader sends on its socket.
 #[derive(Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "each is sent at once")]
 pub(crate) enum Report {
     /// The job has this session.
     Leads(i32),

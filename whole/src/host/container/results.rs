@@ -219,9 +219,10 @@ impl Pass<'_> {
         }
         let own = path.symlink_metadata()?;
         let Ok(other) = at_home.symlink_metadata() else {
-            return is_wanted
-                .then(|| self.copy(path, &own, at_home))
-                .unwrap_or(Ok(()));
+            return match is_wanted {
+                true => self.copy(path, &own, at_home),
+                false => Ok(()),
+            };
         };
         let is_rebuilt = ctime(&own) >= self.began;
         let is_same = match own.is_symlink() {

@@ -72,9 +72,10 @@ impl Files {
         let former = self.as_written(id)?;
         let mut file = former.clone();
         self.add_pids(&mut file, purpose, thread);
-        (file != former)
-            .then(|| self.store(id, &former, &file, (Some(0), self.actors.author(thread))))
-            .unwrap_or(Ok(()))
+        match file == former {
+            true => Ok(()),
+            false => self.store(id, &former, &file, (Some(0), self.actors.author(thread))),
+        }
     }
 
     /// Returns the symbolic link with this `text` that a `thread` is about to make as a lock.
@@ -132,7 +133,7 @@ impl Files {
     }
 
     /// Finds further pids in a `file`. Any number may be the id of a process by chance. So that process has to be the
-    /// writer, its parent or its child, unless the file's name says that the number is a pid.
+    /// writer, its parent or its child, unless the number is the whole first line of a file that is named for pids.
     fn add_pids(&self, file: &mut PidFile, purpose: Purpose, thread: u32) {
         let writer =
             (self.actors.processes.get()).and_then(|all| all.identify(thread.cast_signed()));
@@ -142,13 +143,16 @@ impl Files {
             })
         };
         let is_new = |number: i32| file.pids.iter().all(|(pid, _)| *pid != number);
-        let named = file
-            .numbers()
-            .enumerate()
-            .filter(|(_, (_, number))| is_new(*number));
-        let processes = named.filter_map(|(index, (_, number))| {
-            (self.identify(number))
-                .filter(|process| index == 0 && purpose == Purpose::Pid || is_kin(process))
+        let is_first_line = |end: usize| {
+            let line = file.bytes.split(|byte| *byte == b'\n').next();
+            line.is_some_and(|line| line.trim_ascii_end().len() == end)
+        };
+        let named = file.numbers().filter(|(_, number)| is_new(*number));
+        let processes = named.filter_map(|(range, number)| {
+            let is_pid = purpose == Purpose::Pid
+                && file.bytes[..range.start].trim_ascii().is_empty()
+                && is_first_line(range.end);
+            (self.identify(number)).filter(|process| is_pid || is_kin(process))
         });
         let processes = processes.collect();
         self.translate(file, processes);
