@@ -96,3 +96,16 @@ fn a_detached_job_brings_its_results_while_home_is_away() {
     ));
     assert_eq!(said, "new\n");
 }
+
+#[test]
+fn results_of_two_disks_with_one_inode_number_stay_two_files() {
+    let said = output(
+        r#"mkdir one two project; cat > script <<'END'
+for disk in one two; do mount -t tmpfs none $disk; echo $disk > $disk/file; ln $disk/file $disk/link; done
+stat -c %i one/file two/file | uniq | wc -l; cd project
+$W --linger 0 --there a=one --there b=two --bring a --bring b true; cat a/* b/*
+END
+        W=$W unshare -rm sh script | xargs"#,
+    );
+    assert_eq!(said, "1 one one two two\n");
+}

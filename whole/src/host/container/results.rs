@@ -48,8 +48,8 @@ type Matcher<'a> = (&'a Wanted, Box<dyn Fn(&Path) -> bool + 'a>, bool);
 struct Pass<'a> {
     began: Time,
     matchers: Vec<Matcher<'a>>,
-    /// The copy of each file that has several links, by its inode number.
-    copies: HashMap<u64, PathBuf>,
+    /// The copy of each file that has several links, by its device and inode number.
+    copies: HashMap<(u64, u64), PathBuf>,
     /// Other files that the job has changed, and of which home keeps an older version.
     outdated: Vec<PathBuf>,
     failures: Vec<String>,
@@ -256,10 +256,11 @@ impl Pass<'_> {
         }
         let directory = to.parent().unwrap_or(to);
         fs::create_dir_all(directory)?;
+        let inode = (meta.dev(), meta.ino());
         let make = |draft: &Path| {
             if meta.is_symlink() {
                 return std::os::unix::fs::symlink(fs::read_link(path)?, draft);
-            } else if (self.copies.get(&meta.ino()))
+            } else if (self.copies.get(&inode))
                 .is_some_and(|copy| fs::hard_link(copy, draft).is_ok())
             {
                 return Ok(());
@@ -277,7 +278,7 @@ impl Pass<'_> {
             .make_in(directory, make)?;
         draft.persist(to)?;
         self.copies
-            .extend((meta.nlink() > 1).then(|| (meta.ino(), to.to_owned())));
+            .extend((meta.nlink() > 1).then(|| (inode, to.to_owned())));
         Ok(())
     }
 }
