@@ -21,11 +21,17 @@ const SAYS: &str = r#"says() { until [ "$(grep -c "$2" log)" -ge $1 ]; do sleep 
 
 /// Runs `script` as a job on so many `nodes`, with its holds in `holds`. Returns its output and its log.
 fn placed(nodes: u8, options: &str, script: &str) -> (String, String) {
-    let (mut cluster, settings) = (Cluster::empty(), "speed = 1\n[guests]\ncpus = [0]");
+    let mut cluster = Cluster::empty();
     // Without root the processors are alike, which is said.
-    let _ = cluster.prepare(settings).lessen_processor();
+    let _ = cluster
+        .prepare("speed = 1\n[guests]\ncpus = [0]")
+        .lessen_processor();
     cluster.join(1);
-    (1..nodes).for_each(|_| cluster.add(settings));
+    for number in 2..=nodes.into() {
+        // A host that measured a real CPU would count the guests of the other host, and never look idler than it.
+        cluster.prepare("speed = 1").offer_cores(1);
+        cluster.join(number);
+    }
     cluster.await_up(nodes.into());
     let home = cluster.node(1);
     for (name, content) in [
@@ -82,7 +88,10 @@ fn helpers_stay_at_home_whose_cores_pools_do_not_count() {
 fn the_children_of_a_guest_start_on_other_hosts_and_its_helpers_at_home() {
     let script = r#"
         migrate $$ n2
-        until grep -q 'placed on n3' log; do bash spin & all+=" $!"; sleep 0.3; done
+        until grep -q 'placed on n3' log; do
+            bash spin & all+=" $!"; sleep 0.3
+            ((++started < 50)) || { cat log; break; }
+        done
         sleep 1000 &
         until mosps -o migr,command | grep -q '^- *sleep 1000'; do sleep 0.05; done
         kill $!; touch end
