@@ -205,16 +205,16 @@ fn no_page_follows_a_process_into_a_cgroup_with_a_cpu_quota() {
         Ok(quota) => quota,
         Err(error) => return eprintln!("NOT RUN: no cgroup can be made: {error:#}"),
     };
-    // The signals are counted, or on a slow machine their events would displace the others.
+    // Each handler arms the next signal. On a slow machine the events of a periodic timer would displace the others.
     let script = "import os, signal, subprocess\n\
         memory = memoryview(bytearray(b'x') * (32 << 20))\n\
-        signal.signal(signal.SIGALRM, lambda *_: next(ticks, None) or signal.setitimer(signal.ITIMER_REAL, 0))\n\
+        signal.signal(signal.SIGALRM, lambda *_: signal.setitimer(signal.ITIMER_REAL, next(ticks, 0)))\n\
         zero = os.open('/dev/zero', os.O_RDONLY)\n\
         for node in 'home', '2':\n    \
             subprocess.run([os.environ['MIGRATE'], str(os.getpid()), node], stderr=subprocess.DEVNULL)\n    \
-            ticks = iter(range(1, 100)); signal.setitimer(signal.ITIMER_REAL, 0.002, 0.002)\n    \
+            ticks = iter([0.002] * 99); signal.setitimer(signal.ITIMER_REAL, 0.002)\n    \
             for page in range(8191, 0, -8): os.readv(zero, [memory[page << 12:][:99]])\n\
-        signal.setitimer(signal.ITIMER_REAL, 0)\n\
+        ticks = iter([]); signal.setitimer(signal.ITIMER_REAL, 0)\n\
         print(bytes(memory).count(0))";
     let program = mosexec().with_file_name("migrate");
     let case = || Case::script("python3", script).env("MIGRATE", &program.to_string_lossy());
