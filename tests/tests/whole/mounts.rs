@@ -92,7 +92,7 @@ fn each_side_sees_the_others_files_in_shared_memory() {
         list() { find . -mindepth 1 -printf '%p %m %y\n' | sort; grep -r '' | sort; }; list
         coproc $W sh -c 'while read command; do eval "$command" 2>&1 | xargs; done'
         ask() { echo "$1" >&${COPROC[1]}; read -u ${COPROC[0]} answer; echo $answer; }
-        ask 'cat late; echo 3 > own; rm kept'; sleep 0.2; ask true; cat own; echo 4 | tee late own > kept; rm edited
+        ask 'cat late; echo 3 > own; rm kept'; cat own; echo 4 | tee late own > kept; rm edited
         ask 'cat late own kept edited'
         exec 5> lock; flock 5; ask 'flock -n lock echo taken; echo end'; exec 5>&-
         exec {COPROC[1]}>&-; wait; list; $W grep -r '' | sort"#,
@@ -101,6 +101,20 @@ fn each_side_sees_the_others_files_in_shared_memory() {
         said.contains("\n3\n4 4 4 cat: edited: No such file or directory\nend\n"),
         "{said}"
     );
+}
+
+/// Many files make each look at the job's changes slow, and the rewrites are closer than a tick of the kernel's clock.
+#[test]
+fn output_follows_each_change_of_shared_memory() {
+    let said = as_natively(
+        r#"cd /dev/shm; rm -rf *
+        coproc $W bash -c 'touch {1..300}; while read round; do echo $round > file; echo; done'
+        for round in {10..40}; do
+            echo $round >&${COPROC[1]}; read -u ${COPROC[0]}; read found < file; [ $found = $round ] || echo $found
+        done
+        exec {COPROC[1]}>&-; wait; cat file"#,
+    );
+    assert_eq!(said, "40\n");
 }
 
 #[test]

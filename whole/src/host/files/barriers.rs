@@ -23,7 +23,7 @@ impl Files {
 
     /// Returns the entry that home has to apply before it may learn of the present state, and has that sent.
     pub(crate) fn barrier(&self) -> Seq {
-        self.reconcile_shared_memory(Pass::Cheap);
+        self.reconcile_shared_memory(Pass::Upper);
         self.mappings.write_back();
         self.with(|state| {
             let seq = state.replica.barrier();

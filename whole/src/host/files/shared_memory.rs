@@ -9,7 +9,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use replica::CHUNK_BYTES;
 
@@ -19,8 +19,8 @@ use crate::shared::entries::conflict_names;
 use crate::shared::untold::NAMED_MAX;
 use crate::shared::view::SHARED_MEMORY;
 
-/// A pass that nothing calls for waits so many times as long as the last has taken.
-const PASS_PART: u32 = 50;
+/// Two writes that are this close may give a file the same mtime: two ticks of the slowest kernel.
+const TICKS: Duration = Duration::from_millis(20);
 /// Set on an upper directory that hides the lower one.
 const OPAQUE: &str = "user.overlay.opaque";
 
@@ -29,7 +29,8 @@ pub(crate) struct Layers {
     lower: OwnedFd,
     /// The stamps of both layers' files when they were last made equal, by the paths in the upper layer.
     equal: BTreeMap<PathBuf, [Option<Stamp>; 2]>,
-    next_pass: Instant,
+    /// When the last pass began.
+    last_pass: SystemTime,
     /// Whether home has not got a file in the last pass.
     has_failed: bool,
     /// A line for each such file and each conflict, until the user is told.
@@ -42,8 +43,8 @@ type Stamp = (u32, u64, Option<SystemTime>);
 /// How thorough a pass is.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pass {
-    /// It is left out if it would take a noticeable part of a core.
-    Cheap,
+    /// It looks only for the job's changes.
+    Upper,
     Stamps,
     /// On tmpfs a write through a mapping need not set the mtime.
     Contents,
@@ -142,7 +143,7 @@ impl Layers {
             upper,
             lower,
             equal: BTreeMap::new(),
-            next_pass: Instant::now(),
+            last_pass: SystemTime::UNIX_EPOCH,
             has_failed: false,
             problems: BTreeSet::new(),
         }
@@ -154,10 +155,7 @@ impl Layers {
 
     /// Makes the layers equal wherever the upper one has an entry.
     pub(crate) fn reconcile(&mut self, pass: Pass) {
-        let began = Instant::now();
-        if pass == Pass::Cheap && began < self.next_pass {
-            return;
-        }
+        let began = SystemTime::now();
         self.has_failed = false;
         let (mut waiting, mut removed) =
             (names(&by_proc(&self.upper)).unwrap_or_default(), Vec::new());
@@ -187,7 +185,7 @@ impl Layers {
                     .extend(left.map(|meta| (path, [Some(stamp(&meta)), None])));
             }
         }
-        self.next_pass = began + PASS_PART * began.elapsed();
+        self.last_pass = began;
     }
 
     fn report(&mut self, path: &Path, why: &str) {
@@ -208,6 +206,12 @@ impl Layers {
     ) -> io::Result<Vec<PathBuf>> {
         let [upper, lower] = self.paths(path);
         let own = fs::symlink_metadata(&upper)?;
+        let is_recent = own.modified()? + TICKS >= self.last_pass;
+        let compares = own.is_file() && (pass == Pass::Contents || is_recent);
+        let is_unchanged = (self.equal.get(path)).is_some_and(|it| it[0] == Some(stamp(&own)));
+        if pass == Pass::Upper && own.is_file() && is_unchanged && !compares {
+            return Ok(Vec::new());
+        }
         let is_carried = own.is_dir() || own.is_symlink() || is_whiteout(&own);
         if !is_carried && (!own.is_file() || sys::lease::has_writer(open(&upper, false)?.as_fd())) {
             return Ok(Vec::new());
@@ -241,9 +245,7 @@ impl Layers {
                 removed.extend(job_has_changed.then(|| path.to_owned()));
                 return Ok(Vec::new());
             }
-            _ if job_has_changed || pass == Pass::Contents && own.is_file() => {
-                copy((&upper, &own), &lower)?
-            }
+            _ if job_has_changed || compares => copy((&upper, &own), &lower)?,
             _ => {}
         }
         let present = match home_has_changed {
