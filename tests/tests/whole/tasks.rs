@@ -186,6 +186,25 @@ fn a_task_with_an_illegal_instruction_starts_again_at_home() {
     assert_eq!(said, "home\n");
 }
 
+/// The task stops its leader, so home hears long before the task's end that its streams are closed.
+#[test]
+fn so_does_a_task_whose_end_is_reported_late() {
+    let said = printed(
+        r#"job "X='where == \"there\" and (os.kill(os.getppid(), 19), os.kill(os.getpid(), 4)); print(where)' ./task" &
+        await 'pgrep -r T homenode-leader > leader'; sleep 1.2; kill -CONT $(< leader); wait $!"#,
+    );
+    assert_eq!(said, "home\n");
+}
+
+#[test]
+fn the_output_of_a_task_ends_when_the_task_closes_it() {
+    let said = printed(
+        r#"job 'X="where == \"there\" or sys.exit(); os.close(1); wait_for(\"end\"); open(\"ran\", \"w\").write(where)" ./task |
+            { cat; touch end; }'; cat ran"#,
+    );
+    assert_eq!(said, "there");
+}
+
 /// The deputy is stopped, so the host hears of the task only after the change.
 #[test]
 fn a_task_runs_its_program_even_if_that_is_gone_right_after_its_spawn() {

@@ -217,6 +217,7 @@ impl Job {
             }
             Some(Ok((Reply::Approval(line), _))) => self.remark(line),
             Some(Ok((Reply::Arrived, _))) => self.has_arrived = true,
+            Some(Ok((Reply::Closed, _))) => self.tell(&ToLeader::Probe),
             Some(Ok((Reply::Back, _))) => {
                 let silence = self.silent_since.take().map(|since| since.elapsed());
                 let silence = node::host_timeout::shown(silence.unwrap_or_default());
@@ -247,6 +248,7 @@ impl Job {
                     // EPERM: as natively.
                     let _ = sys::signal_sets::kill(nix::unistd::getppid().as_raw(), signal);
                 }
+                (_, FromLeader::Lives) => {}
                 (Some(terminal), message) => terminal.queue(message),
                 (None, FromLeader::Stopped(signal)) => self.stop(signal),
                 (None, _) => {}

@@ -102,7 +102,8 @@ impl<'a> Running<'a> {
             let (progress, silence) = (state.progress, state.silence);
             let (approval, is_expendable) = (state.approval.clone(), state.is_expendable());
             drop(state);
-            self.tell_arrival(|job| job.has_arrived || job.has_closed);
+            self.tell_arrival(|job| job.has_arrived);
+            self.tell_closing();
             if self.work == Work::Task && silence.is_some() && is_expendable {
                 deputy.lose("it is silent".to_owned());
                 return None;
@@ -149,6 +150,15 @@ impl<'a> Running<'a> {
         drop(state);
         if is_bound && !std::mem::replace(&mut self.knows_arrival, true) {
             self.tell(&Reply::Arrived);
+        }
+    }
+
+    /// Tells the client of a stream that its job has closed. The job's death closes streams, too, and is no arrival.
+    fn tell_closing(&self) {
+        let has_closed = (lock(&self.deputy.state).jobs.get_mut(&self.id))
+            .is_some_and(|job| std::mem::take(&mut job.has_closed));
+        if has_closed && !self.knows_arrival {
+            self.tell(&Reply::Closed);
         }
     }
 

@@ -98,7 +98,7 @@ pub(super) struct Job {
     pub(super) stand_in: i32,
     /// Whether home has got a change, output or a connection of it, or has given it input.
     pub(super) has_arrived: bool,
-    /// Whether it has closed one of its streams.
+    /// Whether it has closed one of its streams since its client was last told.
     pub(super) has_closed: bool,
     /// Whether it waits for none of its changes any more: home has applied them, or the user has given it up.
     pub(super) is_finished: bool,

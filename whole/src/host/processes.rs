@@ -303,10 +303,8 @@ impl Processes {
 
     /// Whether the init has begun to exit, which kills all others.
     pub(super) fn are_dying(&self) -> bool {
-        const PF_EXITING: u64 = 4;
         let text = proc_text::read(format!("/proc/self/fd/{}/1/stat", self.proc.as_raw_fd()));
-        let flags = Stat::of(&text.unwrap_or_default()).get::<u64>(Field::Flags);
-        flags.is_none_or(|flags| flags & PF_EXITING != 0)
+        Stat::of(&text.unwrap_or_default()).is_exiting()
     }
 
     /// Describes the jobs' processes. Reading their arguments can wait for the replica.

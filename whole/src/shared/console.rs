@@ -40,6 +40,8 @@ pub(crate) enum ToLeader {
     Offer,
     /// Home's terminal is gone.
     HangUp,
+    /// The job has closed a stream, perhaps by its end. The answer is [`FromLeader::Lives`], or none.
+    Probe,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -54,6 +56,8 @@ pub(crate) enum FromLeader {
     Reads,
     /// A task has sent this signal to its parent.
     ForParent(i32),
+    /// The first process has not begun to exit.
+    Lives,
 }
 
 /// One end. It never blocks.

@@ -63,6 +63,8 @@ pub(crate) enum Reply {
     Back,
     /// Something of the job has reached home, so it cannot start again.
     Arrived,
+    /// The job has closed one of its streams, and the end of the job is not known.
+    Closed,
     Ended(Box<Outcome>),
     /// The command has not begun, and never will.
     Failed(String),

@@ -10,7 +10,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sys::proc_text::stat::{self, Field};
+use sys::proc_text::stat::{self, Stat};
 use sys::process::{Ids, InitSpec};
 use sys::ptrace::{self, Stop, options};
 use sys::window::{Call, Geometry, Mailbox, Window};
@@ -130,9 +130,7 @@ impl Init {
 
     /// Whether init is ending. That kills all bodies before their ends are reported.
     pub fn is_ending(&self) -> bool {
-        const PF_EXITING: u64 = 4;
-        let flags = stat::field::<u64>(self.pid, Field::Flags);
-        flags.is_none_or(|flags| flags & PF_EXITING != 0)
+        Stat::of(&stat::text(self.pid)).is_exiting()
     }
 
     /// Takes a mailbox of the window, for one of its descendants.

@@ -71,6 +71,12 @@ impl<'a> Stat<'a> {
     pub fn get<T: FromStr>(&self, field: Field) -> Option<T> {
         self.0.get(field as usize - 1)?.parse().ok()
     }
+
+    /// Whether the thread has begun to exit, or is gone. Its files are closed only afterwards.
+    pub fn is_exiting(&self) -> bool {
+        const PF_EXITING: u64 = 4;
+        (self.get::<u64>(Field::Flags)).is_none_or(|flags| flags & PF_EXITING != 0)
+    }
 }
 
 /// Returns the text of thread `tid`, which is empty if there is no such thread.

@@ -13,6 +13,10 @@ use nix::poll::PollFlags;
 use nix::unistd::{Pid, getpgrp, setpgid, setsid};
 use node::api::job_setup::JOBS_MAX;
 use serde::{Deserialize, Serialize};
+use sys::proc_text::{
+    self,
+    stat::{self, Stat},
+};
 use sys::process::{self, Side};
 use sys::signal_sets::{self, Pending};
 
@@ -106,6 +110,12 @@ fn jobserver(tokens: u32) -> std::io::Result<File> {
         .read(true)
         .write(true)
         .open(format!("/proc/self/fd/{}", read.as_raw_fd()))
+}
+
+/// Whether a process has a thread that has not begun to exit.
+fn lives(pid: i32) -> bool {
+    let threads = proc_text::numbers_in(format!("/proc/{pid}/task"));
+    threads.is_ok_and(|mut all| all.any(|thread| !Stat::of(&stat::text(thread)).is_exiting()))
 }
 
 impl Leader {
@@ -341,7 +351,8 @@ impl Leader {
             ToLeader::Offer if self.pty.as_ref().is_some_and(Pty::has_reader) => {
                 self.tell(&FromLeader::Reads)
             }
-            ToLeader::Offer => {}
+            ToLeader::Probe if lives(self.command) => self.tell(&FromLeader::Lives),
+            ToLeader::Offer | ToLeader::Probe => {}
             ToLeader::HangUp => self.pty = None,
             // It reaches all but the init and this process. ESRCH: there is no other.
             ToLeader::Signal { signal, .. } if self.is_detached => {
