@@ -387,6 +387,7 @@ impl Tracer {
         let Some(PassingStop(seen)) = tracee.and_then(|tracee| tracee.passing_stop.take()) else {
             return Ok(known);
         };
+        self.add_to_finished_wait(tid)?;
         let known = self.shortenings.interrupted(tid)?.or(known);
         interrupted_calls::with_mask(tid, known.or_else(|| wait_start::of_stopped(tid, seen)))
     }

@@ -77,6 +77,21 @@ impl Tracer {
         }
     }
 
+    /// Corrects the result of a wait behind which a thread has stopped to be watched. A thread that gets the processor
+    /// only after the end of its child finishes the wait first.
+    pub(super) fn add_to_finished_wait(&mut self, tid: i32) -> Result<()> {
+        let regs = ptrace::registers(tid)?;
+        let reaps = match regs.orig_rax as i64 {
+            libc::SYS_waitid => regs.r10 as i32 & libc::WNOWAIT == 0,
+            call => call == libc::SYS_wait4,
+        };
+        // The usage of a child that is reaped is added only once, even if the wait itself was watched.
+        match reaps && self.is_watched(tid) {
+            true => self.add_to_wait(self.process_of(tid), tid, &regs),
+            false => Ok(()),
+        }
+    }
+
     /// Watches the parent of process `child`, which ends, if that has used time on other nodes: the threads that wait
     /// for its usage, and the next calls of a program that may ask for the usage of all its children.
     pub(super) fn watch_parent(&mut self, child: i32) {

@@ -58,6 +58,26 @@ END
     assert_eq!(said, "there\nTrue True True\n");
 }
 
+/// The parent has to wait for its processor, so its child is gone before the parent is stopped to be watched.
+#[test]
+fn so_does_a_parent_that_is_slow_to_wake() {
+    let said = printed(
+        r#"cat > parent <<'END'
+import os, subprocess
+subprocess.run("./task")
+child = subprocess.Popen("./task", env={"X": "wait_for('slow'); os.remove('slow'); print(where)"})
+cpu = min(os.sched_getaffinity(0))
+script = f"taskset -cp {cpu} {os.getpid()}; chrt -b -p 0 {os.getpid()}; renice 10 {os.getpid()}; : > slow; while :; do :; done"
+busy = subprocess.Popen(["taskset", "-c", str(cpu), "sh", "-c", script], stdout=subprocess.DEVNULL)
+usage = os.wait4(child.pid, 0)[2]
+busy.kill()
+print(usage.ru_utime + usage.ru_stime >= 0.15)
+END
+        job 'python3 parent'"#,
+    );
+    assert_eq!(said, "there\nTrue\n");
+}
+
 #[test]
 fn a_shell_learns_what_the_tasks_of_its_build_have_used() {
     let said = printed(
