@@ -157,7 +157,7 @@ impl<'a> Running<'a> {
     fn tell_closing(&self) {
         let has_closed = (lock(&self.deputy.state).jobs.get_mut(&self.id))
             .is_some_and(|job| std::mem::take(&mut job.has_closed));
-        if has_closed && !self.knows_arrival {
+        if has_closed && !self.knows_arrival && matches!(self.work, Work::Task | Work::Command) {
             self.tell(&Reply::Closed);
         }
     }
