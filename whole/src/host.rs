@@ -1,4 +1,31 @@
 //! A host's side: the container, and the process beside it that serves its files and streams.
+//!
+//! A module imports only those that are listed before it: `tests/tests/layers.rs` reads the table and checks that.
+//!
+//! | layer | module | holds |
+//! |---|---|---|
+//! | basics | `lock_order` | the order of the locks that nest |
+//! | | `loan` | what the host lends: directories, GPUs, its network |
+//! | | `points` | the mount points for a loan |
+//! | | `questions` | questions that wait for home's answer |
+//! | the kernel | `kernel` | its FUSE connections, and what it has cached |
+//! | | `processes` | the container's `/proc` |
+//! | | `calls` | the calls that seccomp holds back |
+//! | state | `files` | the replica, with its cache, spools and saved changes |
+//! | | `network` | the container's sockets |
+//! | | `fifos` | its named pipes |
+//! | | `detached` | the output and the status of a detached job |
+//! | servers | `handlers` | answers calls |
+//! | | `fuse` | answers the kernel's requests for files |
+//! | container | `container` | its namespaces, its init, and the leaders of jobs |
+//! | | `terminator` | ends its processes |
+//! | | `siblings` | the other containers of the same home |
+//! | | `services` | `Services`, which composes the parts |
+//! | threads | `from_home` | takes in home's messages |
+//! | | `log_sender` | sends the log |
+//! | | `visits` | serves the deputies of a detached job, one after another |
+//! | | `jobs` | carries out home's orders |
+//! | | `start` | the steps by which a container begins and ends |
 
 mod calls;
 mod container;
@@ -7,96 +34,41 @@ mod fifos;
 mod files;
 mod from_home;
 mod fuse;
+mod handlers;
 mod jobs;
-mod keeper;
+mod kernel;
 mod loan;
+mod lock_order;
+mod log_sender;
 mod network;
+mod points;
 mod processes;
 mod questions;
+mod services;
 mod siblings;
+mod start;
+mod terminator;
+mod visits;
 
 use std::cell::Cell;
-use std::sync::{Arc, OnceLock, mpsc};
+use std::sync::Arc;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use nix::sys::signal::{SigSet, Signal};
 use node::supervisor_process::HOME_IS_GONE;
-use protocol::messages::supervisor_setup::RuntimeSetup;
+use protocol::messages::supervisor_setup::{Detached, JobAddress, RuntimeSetup};
 use protocol::{Kind, Lane, LaneError, Receiver, Sender};
-use sys::limits;
-use sys::process::Ids;
-use sys::thread::lock;
 
-use crate::shared::life::Event;
-use crate::shared::outbox::Outbox;
-use crate::shared::saved::Shelf;
-use crate::shared::wire::{self, ToHome, ToHost};
-use crate::shared::{clock, threads};
-use calls::locks::Locks;
-use calls::output_locks::OutputLocks;
-use calls::{acl, lock_calls, output_locks, owners, pids, points};
-use container::Container;
+use crate::shared::threads;
+use crate::shared::wire::{self, ToHome};
 use detached::door::{Door, Hello};
 use detached::job::DetachedJob;
 use detached::relay::Relay;
-use fifos::Fifos;
 use files::absence::Handing;
-use files::opens::Opens;
-use files::saver::Saver;
-use files::shared_memory::Pass;
-use files::{Files, log_sender, prefetch, watchers};
-use fuse::kernel;
-use fuse::points::Points;
-use jobs::Jobs;
-use keeper::Keeper;
-use loan::Loan;
-use network::Network;
-use processes::Processes;
-use questions::Questions;
-use siblings::Siblings;
+use start::{Greeting, Made};
 
-/// What the container's processes get from this one.
-struct Services {
-    files: Arc<Files>,
-    processes: Arc<Processes>,
-    questions: Arc<Questions>,
-    locks: Arc<Locks>,
-    output_locks: OutputLocks,
-    network: Arc<Network>,
-    keeper: Arc<Keeper>,
-    saver: Arc<Saver>,
-    opens: Opens,
-    /// The container that runs a detached job has none: it does not end for lack of home.
-    siblings: Option<Siblings>,
-    detached: Option<Arc<DetachedJob>>,
-}
-
-impl Services {
-    /// Tells home of all that processes have sent and given up. Returns the last entry of their changes.
-    fn conclude(&self) -> replica::Seq {
-        self.locks.release_unused();
-        self.network.catch_up();
-        self.files.fifos.get().inspect(|fifos| fifos.catch_up());
-        let connections = self.network.connections.all();
-        connections.iter().for_each(|stream| stream.flush());
-        self.opens.report();
-        self.files.report_exits(&self.processes);
-        self.files.reconcile_shared_memory(Pass::Contents);
-        self.files.barrier()
-    }
-
-    /// Tells home that the container takes jobs. It lives for as long as the process `pid` does.
-    fn report_ready(&self, pid: u32) {
-        self.saver.tell(None);
-        self.files.home.send(&ToHome::Ready {
-            now: clock::now(),
-            cores: cores(),
-            pid,
-            processor: sys::processor::features(),
-        });
-        detached::report_end(self);
-    }
-}
+/// Opens the lane to home with a purpose.
+type Open<'a> = &'a dyn Fn(u64) -> anyhow::Result<(Sender, Receiver)>;
 
 /// Makes a container, and serves it until home ends it or is lost. `connect` opens a lane to home. After one of the
 /// blocked signals `closing` the container takes no further jobs. [`HOME_IS_GONE`] has it give home up.
@@ -128,196 +100,106 @@ pub fn run(
         (lane.and_then(|lane| Ok(open_lane(setup, lane, purpose)?))).context("connect to home")
     };
     let Some(job) = &setup.detached else {
-        return serve(setup, (closing, signals), open, None);
+        return serve_plain(setup, signals, &open, None);
     };
     let kept = Arc::new(DetachedJob::open(setup, job)?);
-    if let Some(address) = &job.address {
-        if let Some(relay) = Relay::reach(job, address, &kept)? {
-            sys::privileges::drop_all().context("drop the capabilities")?;
-            return relay.run(signals, open);
+    match &job.address {
+        Some(address) => resume(setup, (job, address), signals, &open, &kept),
+        None => {
+            let served = serve_detached(setup, job, signals, &kept);
+            kept.remove_if_unused();
+            served
         }
-        kept.read_end().context("open the job's output")?;
-    } else if setup.hosting.is_none() {
+    }
+}
+
+/// Serves a container that has its own lanes to home, and ends without them. It may show the output of a detached
+/// job that has `ended`.
+fn serve_plain(
+    setup: &RuntimeSetup,
+    signals: SigSet,
+    open: Open<'_>,
+    ended: Option<Arc<DetachedJob>>,
+) -> anyhow::Result<()> {
+    let made = Made::new(setup)?;
+    let (hello, (mut sender, receiver)) = (Hello::own(), open(wire::CONTROL_LANE)?);
+    let greeting = Greeting::receive(receiver)?;
+    if ended.is_some() {
+        Handing::on(&mut sender).send(hello.end(0, 0))?;
+    }
+    let served = made.serve(setup, &greeting.welcome, sender)?;
+    served.take_signals(signals, |files, _, signal| {
+        let is_closing = signal as i32 != HOME_IS_GONE;
+        is_closing
+            .then(|| files.home.send(&ToHome::Closing))
+            .is_some()
+    })?;
+    served.listen(greeting, false)?;
+    let (log, terminator) = (open(wire::LOG_LANE)?.0, Arc::clone(&served.terminator));
+    let ready = served.complete(ended, true)?;
+    log_sender::start(&ready.services, log, move || terminator.lose_home())?;
+    ready.run(hello.pid)
+}
+
+/// Serves a deputy that comes to a detached `job`: as the relay to the job's runtime, or else from what is `kept`.
+fn resume(
+    setup: &RuntimeSetup,
+    (job, address): (&Detached, &JobAddress),
+    signals: SigSet,
+    open: Open<'_>,
+    kept: &Arc<DetachedJob>,
+) -> anyhow::Result<()> {
+    if let Some(relay) = Relay::reach(job, address, kept)? {
+        sys::privileges::drop_all().context("drop the capabilities")?;
+        return relay.run(signals, open);
+    }
+    kept.read_end().context("open the job's output")?;
+    serve_plain(setup, signals, open, Some(Arc::clone(kept)))
+}
+
+/// Serves the container that runs a detached `job`. It gets its lanes from relays.
+fn serve_detached(
+    setup: &RuntimeSetup,
+    job: &Detached,
+    signals: SigSet,
+    kept: &Arc<DetachedJob>,
+) -> anyhow::Result<()> {
+    if setup.hosting.is_none() {
         // It outlasts the terminal and the pipes of the mosexec that has started it.
         nix::unistd::setsid().context("leave the terminal")?;
         sys::process::close_from(3);
         std::env::set_current_dir("/")?;
     }
-    let served = serve(setup, (closing, signals), open, Some(Arc::clone(&kept)));
-    kept.remove_if_unused();
-    served
-}
-
-/// Serves a container, whose lanes `open` opens. Only that of a `detached` job that has yet to run gets them from
-/// relays.
-fn serve(
-    setup: &RuntimeSetup,
-    (closing, signals): (SigSet, SigSet),
-    open: impl Fn(u64) -> anyhow::Result<(Sender, Receiver)>,
-    detached: Option<Arc<DetachedJob>>,
-) -> anyhow::Result<()> {
-    let ids = Ids {
-        uid: setup.uid,
-        gid: setup.gid,
-    };
-    let loan = Loan::take(&setup.borrowed, setup.storage.lent.as_ref())?;
-    let mut container = Container::start(ids, &loan)?;
-    sys::privileges::drop_all().context("drop the capabilities")?;
-    limits::raise(0, limits::RLIMIT_NOFILE, limits::UNLIMITED)
-        .context("raise the limit of open files")?;
-    // A write beyond the login's limit of file size fails as one to a full disk does.
-    sys::signal_sets::ignore(
-        sys::signal_sets::of(libc::SIGPIPE) | sys::signal_sets::of(libc::SIGXFSZ),
-    );
-    sys::thread::prefer_latency();
-    let own = setup.detached.as_ref().filter(|job| job.address.is_none());
-    let queued = (detached.clone()).filter(|_| own.is_some_and(|job| job.is_queued));
-    let door = own.map(Door::open).transpose()?;
-    let (hello, (mut sender, mut receiver), visit) = match &door {
-        Some(door) => {
-            (door.first(signals)).map(|it| (it.hello, it.control, Some((it.lanes, it.log))))?
-        }
-        None => (Hello::own(), open(wire::CONTROL_LANE)?, None),
-    };
-    receiver.watch().context("watch home")?;
-    let mut first = wire::receive(&mut receiver)
-        .context("hear from home")?
-        .into_iter();
-    let Some(ToHost::Welcome(welcome)) = first.next() else {
-        bail!("home has begun with an unexpected message");
-    };
-    if detached.is_some() {
-        Handing::on(&mut sender).send(hello.end(0, 0))?;
-    }
-    let home = Outbox::start(sender)?;
-    home.gather(&ToHome::Made(loan.made.clone()));
-    let files = Arc::new(Files::new(
-        &welcome,
-        &setup.storage,
-        Points::new(&loan),
-        &home,
-    )?);
-    kernel::connect(&files, container.take_root()?, ids)?;
-    prefetch::start(&files)?;
-    files::heartbeat::start(&files)?;
-    let saver = Arc::new(Saver::new(&files, Shelf::new(setup, welcome.identity)));
-    let keeper = Arc::new(Keeper::new(&files, container.pidfd()?));
-    let (own, of_keeper, outlives_home) = (Arc::clone(&files), Arc::clone(&keeper), door.is_some());
-    threads::spawn("closing", move || {
-        while let Ok(signal) = signals.wait() {
-            match closing.contains(signal) {
-                _ if outlives_home => detached::hear(&own, &of_keeper, queued.as_deref(), signal),
-                true => own.home.send(&ToHome::Closing),
-                false => break,
+    let made = Made::new(setup)?;
+    let door = Door::open(job)?;
+    let visit = door.first(signals)?;
+    let (mut sender, receiver) = visit.control;
+    let greeting = Greeting::receive(receiver)?;
+    Handing::on(&mut sender).send(visit.hello.end(0, 0))?;
+    let served = made.serve(setup, &greeting.welcome, sender)?;
+    let queued = job.is_queued.then(|| Arc::clone(kept));
+    served.take_signals(signals, move |files, terminator, signal| {
+        visits::hear(files, terminator, queued.as_deref(), signal);
+        true
+    })?;
+    let (boot, orders) = (greeting.welcome.boot.clone(), served.orders.clone());
+    let listener = served.listen(greeting, true)?;
+    let ready = served.complete(Some(Arc::clone(kept)), false)?;
+    visits::attend(&ready.services, &visit.lanes, visit.log)?;
+    let services = Arc::clone(&ready.services);
+    threads::spawn("visits", move || {
+        if let Ok(last_job @ 1..) = listener.join() {
+            visits::Stay {
+                door,
+                services,
+                orders,
+                boot,
+                last_job,
             }
+            .run(&visit.lanes);
         }
-        of_keeper.lose_home();
     })?;
-    let ((orders, inbox), complete) = (mpsc::channel(), Arc::new(OnceLock::new()));
-    let listen = {
-        let (files, keeper, saver) = (Arc::clone(&files), Arc::clone(&keeper), Arc::clone(&saver));
-        let (orders, complete, boot) =
-            (orders.clone(), Arc::clone(&complete), welcome.boot.clone());
-        let door = door.zip(visit.as_ref().map(|(lanes, _)| lanes.clone()));
-        move || {
-            let last_job = from_home::listen(first.collect(), receiver, (&files, &saver), &orders);
-            if let Some(((door, lanes), services)) = door.zip(complete.get().cloned()) {
-                detached::Stay {
-                    door,
-                    services,
-                    orders,
-                    boot,
-                    last_job,
-                }
-                .run(&lanes);
-            }
-            keeper.lose_home();
-        }
-    };
-    threads::spawn("from-home", listen)?;
-    container.describe_home(&welcome)?;
-    let (lanes, log) = match visit {
-        Some((lanes, log)) => (Some(lanes), log),
-        None => (None, open(wire::LOG_LANE)?.0),
-    };
-    let entered = container.await_root()?;
-    let questions = Arc::new(Questions::new(&home));
-    let processes = Arc::new(Processes::new(entered.proc.into(), &files));
-    keeper.processes.get_or_init(|| Arc::clone(&processes));
-    files
-        .actors
-        .processes
-        .get_or_init(|| Arc::clone(&processes));
-    let services = Arc::new(Services {
-        opens: Opens::new(&files, &processes, detached.is_some()),
-        siblings: ((!outlives_home).then(|| Siblings::join(&files, &keeper, &saver)))
-            .transpose()?,
-        detached: detached.clone(),
-        processes,
-        keeper,
-        saver: Arc::clone(&saver),
-        locks: Locks::start(&files, &questions)?,
-        output_locks: OutputLocks::default(),
-        network: Network::start(&files, &questions, entered.factory.into(), loan.has_network)
-            .context("set up the container's network")?,
-        questions,
-        files: Arc::clone(&files),
-    });
-    let fifos = Fifos::start(
-        &files,
-        &services.processes,
-        &services.questions,
-        &services.network,
-    )?;
-    files.fifos.get_or_init(|| fifos);
-    let (own, namespace) = (Arc::clone(&services), container.namespace.clone());
-    calls::serve(entered.calls, &files, move |call| match call.number() {
-        _ if lock_calls::is_about_lock(call) => {
-            let otherwise = |file: &_, wanted: &_| output_locks::serve(call, file, wanted, &own);
-            own.locks.serve(call, otherwise)
-        }
-        libc::SYS_kill => pids::serve(call, &own),
-        libc::SYS_mmap => own.files.mappings.serve(call),
-        libc::SYS_inotify_add_watch => watchers::serve(call, &own.files),
-        _ => (acl::serve(call, &own.files).or_else(|| owners::serve(call, ids, &namespace)))
-            .or_else(|| points::serve(call, &loan))
-            .unwrap_or_else(|| own.network.serve(call)),
-    })?;
-    let keeper = Arc::clone(&services.keeper);
-    match lanes {
-        Some(lanes) => detached::attend(&services, &lanes, log)?,
-        None => log_sender::start(&services, log, move || keeper.lose_home())?,
-    }
-    complete.get_or_init(|| Arc::clone(&services));
-    services.report_ready(hello.pid);
-    let jobs = Jobs::new(container, services, orders)?;
-    // This thread must never wait for the kernel's FUSE: its end tells the init that this process is killed.
-    let (running, ended) = mpsc::channel::<()>();
-    threads::spawn("jobs", move || {
-        jobs.run(inbox);
-        drop(running);
-    })?;
-    while ended.recv().is_ok() {}
-    saver.save_rest();
-    let commit = || {
-        let secured = detached.iter().filter(|_| saver.has_saved_all());
-        secured.for_each(|job| job.note(Event::ChangesSecured))
-    };
-    commit();
-    if !lock(&files.state).is_lost {
-        home.send(&ToHome::Drained);
-        files.retire_spools(true);
-        files.chunks.flush();
-        home.drain_to(0);
-    }
-    saver.persevere();
-    commit();
-    Ok(())
-}
-
-/// Returns the cores that jobs can use.
-fn cores() -> u32 {
-    node::resources::cpus::workers()
+    ready.run(visit.hello.pid)
 }
 
 /// Opens the control lane and that of the log, at once.

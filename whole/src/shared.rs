@@ -60,7 +60,24 @@ pub(crate) mod view;
 pub mod wire;
 pub(crate) mod workers;
 
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
 /// Returns a path that leads to an open file, for calls that take no descriptor.
-pub(crate) fn by_proc(fd: &impl std::os::fd::AsRawFd) -> std::path::PathBuf {
+pub(crate) fn by_proc(fd: &impl std::os::fd::AsRawFd) -> PathBuf {
     format!("/proc/self/fd/{}", fd.as_raw_fd()).into()
+}
+
+/// Opens a file with `O_PATH`.
+pub(crate) fn locate(path: impl AsRef<Path>) -> io::Result<File> {
+    File::options()
+        .read(true)
+        .custom_flags(libc::O_PATH)
+        .open(path)
+}
+
+pub(crate) fn error(errno: i32) -> io::Error {
+    io::Error::from_raw_os_error(errno)
 }

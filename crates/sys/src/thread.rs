@@ -1,13 +1,14 @@
 //! Threads of our own, and the state that they share.
 
-#[cfg(debug_assertions)]
 use std::cell::RefCell;
 use std::io;
 use std::marker::PhantomData;
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::thread::{Builder, JoinHandle};
+#[cfg(debug_assertions)]
+use std::time::Duration;
 
 /// Default stack of a thread in bytes, as in the standard library.
 pub const STACK_BYTES: usize = 2 << 20;
@@ -224,6 +225,29 @@ impl<T> Ranked<T> {
         };
         let _held = self.held();
         Some(RankedGuard { value, _held })
+    }
+
+    /// Locks it when its value `is_ready`, or after the time `limit`. Whoever changes the value notifies `changed`.
+    pub fn wait(
+        &self,
+        changed: &Condvar,
+        limit: Option<Duration>,
+        mut is_ready: impl FnMut(&T) -> bool,
+    ) -> RankedGuard<'_, T> {
+        let RankedGuard { value, _held } = self.acquire();
+        let waits = |value: &mut T| !is_ready(value);
+        let value = match limit {
+            Some(limit) => {
+                changed
+                    .wait_timeout_while(value, limit, waits)
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .0
+            }
+            None => changed
+                .wait_while(value, waits)
+                .unwrap_or_else(PoisonError::into_inner),
+        };
+        RankedGuard { value, _held }
     }
 
     fn held(&self) -> Held {

@@ -1,14 +1,4 @@
-//! The few system calls of a container that concern home: those of locks, owners, access control lists, shared
-//! mappings, and sockets' addresses. Seccomp holds them back until home has done its part, and then mostly the host's
-//! kernel makes them.
-
-pub(super) mod acl;
-pub(super) mod lock_calls;
-pub(super) mod locks;
-pub(super) mod output_locks;
-pub(super) mod owners;
-pub(super) mod pids;
-pub(super) mod points;
+//! The system calls that the container's seccomp filter holds back, and the threads that answer them.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -24,13 +14,13 @@ use std::time::{Duration, Instant};
 use foldhash::{HashMap, HashSet};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use sys::proc_text;
-use sys::process::Ids;
-use sys::seccomp::watch::{self, Action, When};
 use sys::seccomp::{Listener, Notification};
 use sys::thread::lock;
 
-use super::files::Files;
-use super::fuse::kernel::Located;
+use crate::shared::error;
+use crate::shared::locate;
+
+use super::kernel::{Kernel, Located};
 use crate::shared::threads;
 
 /// The kernel turns this result into `EINTR`, or makes the call again, as the signal's action says.
@@ -39,40 +29,6 @@ const ERESTARTSYS: i32 = 512;
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// Most threads that wait for the next call.
 const IDLE_MAX: usize = 3;
-
-/// Installs the filter in this process, for all its descendants, whose user has these `ids`. Returns the descriptor for [`serve`].
-pub(super) fn trap(ids: Ids, loan: &super::loan::Loan) -> io::Result<OwnedFd> {
-    let always = [libc::SYS_bind, libc::SYS_listen, libc::SYS_connect];
-    let always = always.map(|nr| (nr, When::Always, Action::Notify));
-    let [locks, locks_of_i386] = lock_calls::rows();
-    let refused = [
-        // It would connect without a call.
-        (
-            libc::SYS_io_uring_setup,
-            When::Always,
-            Action::Fail(libc::ENOSYS),
-        ),
-        // No namespace keeps these sockets from the host's services.
-        (
-            libc::SYS_socket,
-            When::Is(0, libc::AF_VSOCK as u32),
-            Action::Fail(libc::EAFNOSUPPORT),
-        ),
-    ];
-    let native = [
-        super::files::mappings::ROW,
-        super::files::watchers::ROW,
-        pids::ROW,
-    ]
-    .into_iter()
-    .chain(always)
-    .chain(locks)
-    .chain(owners::rows(ids))
-    .chain(acl::rows())
-    .chain(points::rows(loan))
-    .chain(refused);
-    watch::install_rows(&Vec::from_iter(native), &locks_of_i386)
-}
 
 /// What becomes of a call that does not fail.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -91,10 +47,6 @@ pub(super) enum Verdict {
 pub(super) struct Call<'a> {
     server: &'a Server,
     note: Notification,
-}
-
-pub(super) fn error(errno: i32) -> io::Error {
-    io::Error::from_raw_os_error(errno)
 }
 
 impl Call<'_> {
@@ -154,9 +106,7 @@ impl Call<'_> {
 
     /// Opens the file of the descriptor in this argument with `O_PATH`.
     pub(super) fn reopen(&self, index: usize) -> io::Result<OwnedFd> {
-        self.with_link(index, |link| {
-            super::container::mounts::locate(link).map(Into::into)
-        })
+        self.with_link(index, |link| locate(link).map(Into::into))
     }
 
     /// Gives the number of the descriptor in its first argument to another `file`.
@@ -222,7 +172,7 @@ impl Call<'_> {
 
     /// Finds out which of the replica's files this is.
     pub(super) fn identify(&self, file: OwnedFd) -> io::Result<Option<Located>> {
-        self.server.files.kernel.identify(file)
+        self.server.kernel.identify(file)
     }
 
     /// Fails if the thread waits no more.
@@ -288,7 +238,7 @@ type Handler = Box<dyn Fn(&Call<'_>) -> io::Result<Verdict> + Send + Sync>;
 
 struct Server {
     listener: Listener,
-    files: Arc<Files>,
+    kernel: Arc<Kernel>,
     handler: Handler,
     idle_threads: AtomicUsize,
     loses_answers: bool,
@@ -307,15 +257,15 @@ struct Callers {
     untold: HashMap<i32, (Notification, Verdict)>,
 }
 
-/// Starts the threads that answer the calls of a container with these `files`.
+/// Starts the threads that answer the calls of a container, whose files this `kernel` has.
 pub(super) fn serve(
     listener: OwnedFd,
-    files: &Arc<Files>,
+    kernel: &Arc<Kernel>,
     handler: impl Fn(&Call<'_>) -> io::Result<Verdict> + Send + Sync + 'static,
 ) -> io::Result<()> {
     let server = Arc::new(Server {
         listener: Listener::new(listener),
-        files: Arc::clone(files),
+        kernel: Arc::clone(kernel),
         handler: Box::new(handler),
         idle_threads: 0.into(),
         loses_answers: sys::features::loses_answers(),

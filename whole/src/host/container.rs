@@ -15,16 +15,15 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use replica::{Kind, Mount, NodeId};
 use sys::process::{self, Ids, Side};
 use sys::thread::lock;
 
-use super::files::Files;
 use super::files::shared_memory::Layers;
-use super::fuse::kernel::{self, Mounted};
+use super::fuse::Fuse;
+use super::kernel::Mounted;
 use super::loan::Loan;
 use crate::shared::local;
 use crate::shared::wire::Welcome;
@@ -42,15 +41,14 @@ pub(super) struct Container {
     init: i32,
     pub(super) socket: UnixStream,
     root: Option<Mounted>,
-    /// The user's ids in it.
-    ids: Ids,
+    /// Its `/proc`.
+    proc: Option<OwnedFd>,
     /// Its user namespace, as the links in `/proc` name that.
     pub(super) namespace: PathBuf,
 }
 
 /// The parts of a container that is ready.
 pub(super) struct Entered {
-    pub(super) proc: OwnedFd,
     /// The listener of its [calls](super::calls).
     pub(super) calls: OwnedFd,
     /// The socket on which its init is asked for new sockets.
@@ -99,7 +97,7 @@ impl Container {
             init,
             socket,
             root: None,
-            ids: inside,
+            proc: None,
             namespace: PathBuf::new(),
         };
         let outside = process::ids();
@@ -114,7 +112,9 @@ impl Container {
         container.namespace =
             std::fs::read_link(format!("/proc/{init}/ns/user")).map_err(refused)?;
         local::send(&container.socket, &ToInit::Mount, &[]).context("tell the container's init")?;
-        container.root = mounted(NodeId::ROOT, false, container.hear()?.1);
+        let mut files = container.hear()?.1;
+        container.proc = files.pop();
+        container.root = mounted(NodeId::ROOT, false, files);
         Ok(container)
     }
 
@@ -130,11 +130,9 @@ impl Container {
         sys::pidfd::open(self.init).context("open the container's init")
     }
 
-    /// Returns the file system of its root.
-    pub(super) fn take_root(&mut self) -> anyhow::Result<Mounted> {
-        self.root
-            .take()
-            .context("the container's root is served already")
+    /// Returns the file system of its root, and its `/proc`.
+    pub(super) fn take_root(&mut self) -> anyhow::Result<(Mounted, OwnedFd)> {
+        (self.root.take().zip(self.proc.take())).context("the container's root is served already")
     }
 
     /// Has the init enter the root, which must be served by now.
@@ -150,19 +148,15 @@ impl Container {
     /// Waits until it has done so.
     pub(super) fn await_root(&self) -> anyhow::Result<Entered> {
         let (message, files) = self.hear()?;
-        let (FromInit::Entered, Ok([proc, calls, factory])) = (message, <[_; 3]>::try_from(files))
-        else {
+        let (FromInit::Entered, Ok([calls, factory])) = (message, <[_; 2]>::try_from(files)) else {
             bail!("the container's init has sent an unexpected message")
         };
-        Ok(Entered {
-            proc,
-            calls,
-            factory,
-        })
+        Ok(Entered { calls, factory })
     }
 
-    /// Gives the container home's `mounts`, and serves them with these `files`.
-    pub(super) fn arrange(&self, mounts: &[Mount], files: &Arc<Files>) -> anyhow::Result<()> {
+    /// Gives the container home's `mounts`, which `fuse` serves.
+    pub(super) fn arrange(&self, mounts: &[Mount], fuse: &Fuse) -> anyhow::Result<()> {
+        let files = &fuse.files;
         let state = lock(&files.state);
         let describe = |mount: &Mount| {
             let is_directory = state.replica.attr(mount.node).ok()?.kind == Kind::Directory;
@@ -176,31 +170,28 @@ impl Container {
         };
         let order = ToInit::Arrange(mounts.iter().filter_map(describe).collect());
         drop(state);
-        self.order(&order, files)
+        self.order(&order, fuse)
     }
 
     /// Has the kernel forget what it knows of the names in `/dev/shm`.
-    pub(super) fn refresh_shared_memory(&self, files: &Arc<Files>) {
+    pub(super) fn refresh_shared_memory(&self, fuse: &Fuse) {
         // It fails only while the container ends.
-        let _ = self.order(&ToInit::Refresh, files);
+        let _ = self.order(&ToInit::Refresh, fuse);
     }
 
     /// Gives the init an order about mounts, and waits until that is carried out.
-    fn order(&self, order: &ToInit, files: &Arc<Files>) -> anyhow::Result<()> {
+    fn order(&self, order: &ToInit, fuse: &Fuse) -> anyhow::Result<()> {
         let (socket, of_init) = UnixStream::pair()?;
         local::send(&self.socket, order, &[of_init.as_fd()])?;
         drop(of_init);
+        let files = &fuse.files;
         while let Ok((progress, descriptors)) = local::receive(&socket) {
             match progress {
                 Progress::Connected(mount) => {
                     // The kernel holds a root without having looked it up.
                     let _ = files.with(|state| state.replica.refer(mount.node));
                     let mounted = mounted(mount.node, mount.is_read_only, descriptors);
-                    kernel::connect(
-                        files,
-                        mounted.context("a mount without its descriptors")?,
-                        self.ids,
-                    )?
+                    fuse.connect(mounted.context("a mount without its descriptors")?)?
                 }
                 Progress::Disconnected(root) => {
                     files.kernel.disconnect(root);

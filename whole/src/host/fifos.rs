@@ -15,11 +15,11 @@ use replica::NodeId;
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use sys::thread::lock;
 
-use super::calls::error;
 use super::files::Files;
 use super::network::Network;
 use super::processes::Processes;
 use super::questions::Questions;
+use crate::shared::error;
 use crate::shared::job::Channel;
 use crate::shared::stream::{Stream, peek};
 use crate::shared::wire::{Question, StreamId, ToHome};
@@ -41,6 +41,8 @@ pub(super) struct Fifos {
     events: mpsc::Sender<Event>,
     processes: Arc<Processes>,
 }
+
+pub(super) struct Events(mpsc::Receiver<Event>);
 
 enum Event {
     Opening(NodeId, Opener),
@@ -84,7 +86,6 @@ enum Stage {
 
 struct Follower {
     files: Arc<Files>,
-    processes: Arc<Processes>,
     questions: Arc<Questions>,
     network: Arc<Network>,
     open: HashMap<NodeId, Fifo>,
@@ -113,25 +114,10 @@ impl Opener {
 }
 
 impl Fifos {
-    pub(super) fn start(
-        files: &Arc<Files>,
-        processes: &Arc<Processes>,
-        questions: &Arc<Questions>,
-        network: &Arc<Network>,
-    ) -> io::Result<Fifos> {
-        let (events, inbox) = mpsc::channel();
-        let follower = Follower {
-            files: Arc::clone(files),
-            processes: Arc::clone(processes),
-            questions: Arc::clone(questions),
-            network: Arc::clone(network),
-            open: HashMap::default(),
-        };
-        threads::spawn("fifos", move || follower.run(&inbox))?;
-        Ok(Fifos {
-            events,
-            processes: Arc::clone(processes),
-        })
+    /// Returns the way, and the events for [`follow`].
+    pub(super) fn new(processes: &Arc<Processes>) -> (Fifos, Events) {
+        let ((events, inbox), processes) = (mpsc::channel(), Arc::clone(processes));
+        (Fifos { events, processes }, Events(inbox))
     }
 
     /// Call it while a `thread` waits for the lookup of a named pipe.
@@ -168,6 +154,22 @@ impl Fifos {
     }
 }
 
+/// Starts the thread that follows the pipes.
+pub(super) fn follow(
+    events: Events,
+    files: &Arc<Files>,
+    questions: &Arc<Questions>,
+    network: &Arc<Network>,
+) -> io::Result<()> {
+    let follower = Follower {
+        files: Arc::clone(files),
+        questions: Arc::clone(questions),
+        network: Arc::clone(network),
+        open: HashMap::default(),
+    };
+    threads::spawn("fifos", move || follower.run(&events.0))
+}
+
 impl Follower {
     fn run(mut self, inbox: &mpsc::Receiver<Event>) {
         let mut next_search = Instant::now();
@@ -200,9 +202,9 @@ impl Follower {
         // In this order, because an opener gets a descriptor.
         (self.open.values_mut()).for_each(|fifo| {
             fifo.openers
-                .retain(|opener| opener.may_wait(&self.processes))
+                .retain(|opener| opener.may_wait(&self.files.processes))
         });
-        let found = self.processes.fifos();
+        let found = self.files.processes.fifos();
         (self.open.iter_mut()).for_each(|(id, fifo)| fifo.is_read = found.get(id).copied());
     }
 
@@ -246,11 +248,7 @@ impl Follower {
     }
 
     fn ask(&self, id: NodeId, reads: bool, openers: Vec<Opener>) -> Bridge {
-        let (files, processes, network) = (
-            Arc::clone(&self.files),
-            Arc::clone(&self.processes),
-            Arc::clone(&self.network),
-        );
+        let (files, network) = (Arc::clone(&self.files), Arc::clone(&self.network));
         let question = Question::OpenFifo {
             node: id,
             reads,
@@ -260,7 +258,9 @@ impl Follower {
             answer?;
             let mut end = Err(error(libc::ENXIO));
             for _ in 0..STEPS_MAX {
-                let may_come = openers.iter().any(|opener| opener.may_wait(&processes));
+                let may_come = openers
+                    .iter()
+                    .any(|opener| opener.may_wait(&files.processes));
                 end = open_other_end(&files, id, reads);
                 if !may_come
                     || !end

@@ -7,7 +7,6 @@ mod barriers;
 pub(super) mod checks;
 pub(super) mod chunks;
 pub(super) mod heartbeat;
-pub(super) mod log_sender;
 pub(super) mod mappings;
 pub(super) mod opens;
 mod own_files;
@@ -25,8 +24,9 @@ pub(super) mod watchers;
 mod writes;
 
 use std::collections::VecDeque;
+use std::fs::File;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Condvar, Mutex, OnceLock, RwLock};
+use std::sync::{Arc, Condvar, Mutex, RwLock};
 use std::time::{Duration, Instant};
 
 use foldhash::{HashMap, HashSet};
@@ -34,11 +34,12 @@ use protocol::messages::supervisor_setup::Storage;
 use protocol::window::{Requests, Sent};
 use replica::salvage::Salvage;
 use replica::{Effect, NodeId, Refusal, Replica, Request, Seq, SpoolId};
-use sys::thread::lock;
+use sys::thread::{Ranked, lock};
 
-use super::fifos::Fifos;
-use super::fuse::kernel::Kernel;
-use super::fuse::points::Points;
+use super::kernel::Kernel;
+use super::points::Points;
+use super::processes::Processes;
+use crate::host::lock_order;
 use crate::shared::outbox::Outbox;
 use crate::shared::timed::Timed;
 use crate::shared::wire::{ToHome, Welcome};
@@ -63,22 +64,22 @@ pub(super) struct Files {
     acknowledged: Condvar,
     pub(super) home: Arc<Outbox<ToHome>>,
     pub(super) chunks: Chunks,
-    pub(super) kernel: Kernel,
+    pub(super) kernel: Arc<Kernel>,
+    pub(super) processes: Arc<Processes>,
     pub(super) mappings: Mappings,
     pub(super) stale: Stale,
     pub(super) points: Points,
     pub(super) watchers: Watchers,
     pub(super) actors: actors::Actors,
-    pub(super) fifos: OnceLock<Fifos>,
     /// `None`: `/dev/shm` is a directory as any other, or is the container's own.
-    pub(super) shared_memory: Mutex<Option<Layers>>,
+    pub(super) shared_memory: Ranked<Option<Layers>>,
     waits: Mutex<Waits>,
     pub(super) disk: Disk,
     written_bytes: AtomicU64,
     /// Held while room is made on the disk, and shared by each write.
     room: RwLock<()>,
-    /// Held during a change of a pid file. Its lock comes before all others.
-    translating: Mutex<()>,
+    /// Held during a change of a pid file.
+    translating: Ranked<()>,
 }
 
 /// What jobs have cost since the container's start.
@@ -115,7 +116,7 @@ pub(super) struct State {
     heard: u64,
     pub(super) is_lost: bool,
     /// How often home has come back to a detached job.
-    returns: u64,
+    pub(super) returns: u64,
     shadows: shadows::Shadows,
 }
 
@@ -134,12 +135,16 @@ impl State {
 }
 
 impl Files {
+    /// Begins the replica of the container with this `/proc`.
     pub(super) fn new(
         welcome: &Welcome,
         storage: &Storage,
         points: Points,
+        proc: File,
         home: &Arc<Outbox<ToHome>>,
     ) -> anyhow::Result<Files> {
+        let kernel = Arc::default();
+        let processes = Arc::new(Processes::new(proc, &kernel));
         let chunks = Chunks::new(storage, welcome.identity, home);
         let state = State {
             replica: Replica::new(welcome.root.clone()),
@@ -160,24 +165,24 @@ impl Files {
             shadows: shadows::Shadows::default(),
         };
         Ok(Files {
-            state: Timed::new(state),
+            state: Timed::new(&lock_order::REPLICA, state),
             upload_due: Condvar::new(),
             acknowledged: Condvar::new(),
             home: Arc::clone(home),
             chunks,
-            kernel: Kernel::default(),
+            kernel,
             mappings: Mappings::default(),
             stale: Stale::default(),
             points,
             watchers: Watchers::default(),
-            actors: actors::Actors::default(),
-            fifos: OnceLock::new(),
-            shared_memory: Mutex::default(),
+            actors: actors::Actors::new(&processes),
+            processes,
+            shared_memory: Ranked::new(&lock_order::SHARED_MEMORY, None),
             waits: Mutex::default(),
             disk: Disk::open(storage.directory.as_deref())?,
             written_bytes: 0.into(),
             room: RwLock::default(),
-            translating: Mutex::default(),
+            translating: Ranked::new(&lock_order::TRANSLATING, ()),
         })
     }
 

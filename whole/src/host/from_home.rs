@@ -3,13 +3,40 @@
 use std::sync::{Arc, mpsc};
 
 use protocol::Receiver;
-use replica::Update;
+use replica::{Mount, Time, Update};
 
 use super::files::prefetch::Hint;
 use super::files::saver::Saver;
 use super::files::{Files, checks, chunks};
-use super::jobs::Order;
-use crate::shared::wire::{self, JobId, ToHome, ToHost};
+use crate::shared::job::Spec;
+use crate::shared::sockets::News;
+use crate::shared::wire::{self, Answer, Flow, JobId, StreamId, Ticket, ToHome, ToHost};
+
+/// What the thread of the jobs has to do.
+pub(super) enum Order {
+    Invalidate,
+    /// Watchers are to hear of these.
+    Echo(Vec<replica::event::Event>),
+    Mount(Vec<Mount>),
+    /// With home's time.
+    Start(JobId, Box<Spec>, Time),
+    Stream(StreamId, Flow),
+    Answer(Ticket, Answer),
+    Network(News),
+    /// No process is left of the jobs up to this one.
+    Empty(JobId),
+    Save,
+    List,
+    Signal {
+        pid: i32,
+        began: u64,
+        signal: i32,
+    },
+    /// Home has gone away from a detached job, or is back.
+    Leave,
+    Rejoin,
+    End,
+}
 
 /// Takes in home's messages until it is lost, and returns the last job among them.
 pub(super) fn listen(

@@ -2,37 +2,41 @@
 //! otherwise, sends no opens, and writes through.
 
 mod attributes;
-mod inodes;
-pub(super) mod kernel;
 mod listing;
 mod names;
-pub(super) mod points;
 mod writes;
 
 use std::ffi::OsStr;
 use std::io;
+use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
+use anyhow::Context;
 use fuser::{
     BsdFileFlags, Errno, FileHandle, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags, Owner,
     RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
     ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, StatxAttr, StatxMask,
     TimeOrNow, WriteFlags,
 };
+use nix::poll::PollFlags;
 use replica::{Kind, Name, NewMode, NodeId, Place, Refusal, Replica, SetAttr, Stat, Time};
 use sys::process::Ids;
 
+use super::fifos::Fifos;
 use super::files::watchers::ECHO_TIME;
 use super::files::{Files, chunks, stale};
-use crate::shared::clock;
+use super::kernel::Mounted;
+use super::kernel::inodes::{FOREVER, Inodes};
+use crate::shared::{clock, threads};
 use attributes::{answer_attr, attributes, file_type, of_entry, system_time, time};
-use inodes::Inodes;
 use names::Made;
 
-const FOREVER: Duration = Duration::from_secs(1 << 30);
+/// Threads that serve a connection. Little but reads ahead reaches a read-only one, and there may be dozens.
+const THREADS_MIN: u32 = 2;
+const THREADS_MAX: u32 = 32;
 /// Most reads ahead and writes of mapped pages that are under way.
 const BACKGROUND_MAX: u16 = 256;
 const WRITE_BYTES_MAX: u32 = 1 << 20;
@@ -48,10 +52,19 @@ const WANTED: [InitFlags; 7] = [
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
 ];
 
+/// What serves all connections of a container.
+pub(super) struct Fuse {
+    pub(super) files: Arc<Files>,
+    pub(super) fifos: Arc<Fifos>,
+    /// The user's ids in the container.
+    pub(super) ids: Ids,
+}
+
 /// Answers the requests of one connection.
 #[derive(Clone)]
-pub(super) struct Server {
+struct Server {
     files: Arc<Files>,
+    fifos: Arc<Fifos>,
     /// The file that the kernel knows as the root.
     root: NodeId,
     ids: Ids,
@@ -92,18 +105,41 @@ fn answer_xattr(reply: ReplyXattr, room: u32, value: Result<Vec<u8>, Refusal>) {
     }
 }
 
-impl Server {
-    /// Returns the server for a connection with this `root`. The user has these `ids` in the container.
-    fn new(files: &Arc<Files>, root: NodeId, ids: Ids, inodes: &Arc<Inodes>) -> Server {
-        Server {
-            files: Arc::clone(files),
-            root,
-            ids,
-            inodes: Arc::clone(inodes),
+impl Fuse {
+    /// Starts to serve a file system.
+    pub(super) fn connect(&self, mounted: Mounted) -> anyhow::Result<()> {
+        let mut config = fuser::Config::default();
+        let threads = match mounted.is_read_only {
+            true => THREADS_MIN,
+            false => node::resources::cpus::workers().clamp(THREADS_MIN, THREADS_MAX),
+        };
+        config.n_threads = Some(threads as usize);
+        let inodes = Arc::new(Inodes::new(mounted.channel.try_clone()?.into()));
+        let server = Server {
+            files: Arc::clone(&self.files),
+            fifos: Arc::clone(&self.fifos),
+            root: mounted.root,
+            ids: self.ids,
+            inodes: Arc::clone(&inodes),
             repeated: Arc::default(),
-        }
+        };
+        // The kernel admits only the user. It names that user by the id in the container.
+        let session =
+            fuser::Session::from_fd(server, mounted.channel, fuser::SessionACL::All, config)
+                .context("serve the container's files")?;
+        let kernel = &self.files.kernel;
+        let connection = kernel.add(mounted.root, mounted.place, session.notifier(), &inodes)?;
+        Ok(threads::spawn("fuse", move || {
+            while threads::poll([Some((inodes.as_fd(), PollFlags::POLLIN))], None)[0].is_empty() {}
+            connection.upgrade().inspect(|it| it.note_request());
+            if let Err(error) = session.run() {
+                eprintln!("serve the container's files: {error}");
+            }
+        })?)
     }
+}
 
+impl Server {
     fn node(&self, ino: INodeNo) -> NodeId {
         if ino == INodeNo::ROOT {
             self.root
@@ -317,8 +353,7 @@ impl fuser::Filesystem for Server {
         _: Owner,
         reply: ReplyEntry,
     ) {
-        let processes = self.files.actors.processes.get();
-        let is_exclusive = !processes.is_some_and(|all| all.makes_parents(request.pid()));
+        let is_exclusive = !self.files.processes.makes_parents(request.pid());
         self.make(
             request,
             (parent, name),

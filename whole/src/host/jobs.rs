@@ -1,5 +1,8 @@
 //! Carries out home's orders in their order. Before a job starts or gets input, the kernel forgets what home has changed.
 
+mod attachment;
+mod following;
+
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -11,54 +14,31 @@ use std::time::Duration;
 use anyhow::Context;
 use foldhash::HashMap;
 use nix::time::ClockId;
-use replica::{Effect, Mount, NodeId, Replica, Seq, Time};
+use replica::{Effect, Replica, Seq, Time};
 use sys::thread::lock;
 
-use super::Services;
+use super::container::Container;
 use super::container::init::{FromInit, ToInit};
-use super::container::leader::Report;
-use super::container::{Container, fetch};
-use super::detached::{self, attachment, input, job::DetachedJob};
+use super::detached::{input, job::DetachedJob};
+use super::files::Files;
 use super::files::shared_memory::{Layers, Pass};
-use super::files::{Costs, Files};
-use crate::shared::job::{Channel, Exit, FILES_MAX, Inherited, Source, Spec, Work};
-use crate::shared::saved::Purpose;
-use crate::shared::sockets::News;
+use super::from_home::Order;
+use super::fuse::Fuse;
+use super::services::Services;
+use super::visits;
+use crate::shared::job::{Channel, Exit, Spec, Work};
 use crate::shared::stream::{self, End, Side, Stream};
 use crate::shared::view::SHARED_MEMORY;
-use crate::shared::wire::{Answer, Ending, Flow, JobId, StreamId, Ticket, ToHome};
+use crate::shared::wire::{Flow, JobId, StreamId, ToHome};
 use crate::shared::{clock, local, threads};
+use following::{conclude, follow};
 
 /// How long the end of the container waits for the last bytes of its connections.
 const LAST_BYTES_WITHIN: Duration = Duration::from_secs(10);
 
-pub(super) enum Order {
-    Invalidate,
-    /// Watchers are to hear of these.
-    Echo(Vec<replica::event::Event>),
-    Mount(Vec<Mount>),
-    /// With home's time.
-    Start(JobId, Box<Spec>, Time),
-    Stream(StreamId, Flow),
-    Answer(Ticket, Answer),
-    Network(News),
-    /// No process is left of the jobs up to this one.
-    Empty(JobId),
-    Save,
-    List,
-    Signal {
-        pid: i32,
-        began: u64,
-        signal: i32,
-    },
-    /// Home has gone away from a detached job, or is back.
-    Leave,
-    Rejoin,
-    End,
-}
-
 pub(super) struct Jobs {
     container: Container,
+    fuse: Fuse,
     files: Arc<Files>,
     services: Arc<Services>,
     streams: HashMap<StreamId, Arc<Stream>>,
@@ -90,7 +70,7 @@ impl Side for HostSide {
     fn mark(&self) -> Seq {
         self.services.network.catch_up();
         self.services.opens.report_before_output();
-        self.services.files.report_exits(&self.services.processes);
+        self.services.files.report_exits();
         match self.channel {
             // Progress is shown at once.
             Channel::Console | Channel::Input => self.services.files.promised(),
@@ -113,10 +93,14 @@ impl Side for HostSide {
 impl Jobs {
     pub(super) fn new(
         container: Container,
+        fuse: Fuse,
         services: Arc<Services>,
         orders: mpsc::Sender<Order>,
     ) -> io::Result<Jobs> {
-        let (init, keeper) = (container.socket.try_clone()?, Arc::clone(&services.keeper));
+        let (init, terminator) = (
+            container.socket.try_clone()?,
+            Arc::clone(&services.terminator),
+        );
         let detached = services.detached.clone();
         threads::spawn("from-init", move || {
             // Sending fails only while this process ends.
@@ -125,11 +109,12 @@ impl Jobs {
                 detached.iter().for_each(|job| job.await_record());
                 let _ = orders.send(Order::Empty(job));
             }
-            keeper.note_end();
+            terminator.note_end();
             let _ = orders.send(Order::End);
         })?;
         Ok(Jobs {
             container,
+            fuse,
             files: Arc::clone(&services.files),
             services,
             streams: HashMap::default(),
@@ -154,7 +139,7 @@ impl Jobs {
                 }
                 Order::Mount(mounts) => {
                     self.catch_up();
-                    self.unmounted = self.container.arrange(&mounts, &self.files).err();
+                    self.unmounted = self.container.arrange(&mounts, &self.fuse).err();
                     let replica = &lock(&self.files.state).replica;
                     let found = mounts
                         .iter()
@@ -206,14 +191,12 @@ impl Jobs {
                 // It fails if the process has ended.
                 Order::Signal { pid, began, signal } => {
                     self.catch_up();
-                    _ = self.services.processes.signal((pid, began), signal)
+                    _ = self.files.processes.signal((pid, began), signal)
                 }
                 Order::List => {
                     let services = Arc::clone(&self.services);
                     // Without a thread home's question times out.
-                    let _ = threads::spawn("list", move || {
-                        services.files.list_processes(&services.processes)
-                    });
+                    let _ = threads::spawn("list", move || services.files.list_processes());
                 }
                 Order::Leave => {
                     self.streams
@@ -226,8 +209,8 @@ impl Jobs {
                 Order::End => break,
             }
         }
-        self.services.keeper.kill();
-        self.services.keeper.await_killed();
+        self.services.terminator.kill();
+        self.services.terminator.await_killed();
         self.container.end();
         // A job's end names its incomplete files, so it has to reach home before the container's end does.
         (self.watchers.drain(..)).for_each(|watcher| _ = watcher.join());
@@ -272,7 +255,7 @@ impl Jobs {
         if stale.iter().any(is_shared_memory) {
             drop(state);
             self.files.reconcile_shared_memory(Pass::Stamps);
-            self.container.refresh_shared_memory(&self.files);
+            self.container.refresh_shared_memory(&self.fuse);
         }
     }
 
@@ -294,7 +277,7 @@ impl Jobs {
             .as_mut()
             .is_some_and(Layers::clear)
         {
-            self.container.refresh_shared_memory(&self.files);
+            self.container.refresh_shared_memory(&self.fuse);
         }
         self.files.home.send(&ToHome::Idle { jobs, after });
         let services = Arc::clone(&self.services);
@@ -373,7 +356,7 @@ impl Jobs {
             .files
             .with(|state| state.is_busy && state.replica.has_unchecked())
         {
-            super::files::checks::await_around(&self.files, &self.services.processes.held());
+            super::files::checks::await_around(&self.files, &self.files.processes.held());
         }
         clock::await_time(ClockId::CLOCK_REALTIME, now)
             .map_err(|seconds| anyhow::anyhow!(clock::complaint(-seconds)))?;
@@ -418,12 +401,12 @@ impl Jobs {
             (services.files).with(|state| state.jobs = state.jobs.saturating_sub(1));
             services.files.upload_due.notify_one();
             if let Some(detached) = detached {
-                detached::report_incomplete(&services, &report.1);
+                visits::report_incomplete(&services, &report.1);
                 detached.finish(report.0.as_ref());
                 services.conclude();
-                detached::report_end(&services);
-                detached.persevere(|| services.keeper.is_killing());
-                detached::end_if_forsaken(&services);
+                services.report_detached_end();
+                detached.persevere(|| services.terminator.is_killing());
+                visits::end_if_forsaken(&services);
             }
             tell(report);
         };
@@ -434,111 +417,4 @@ impl Jobs {
         self.watchers.push(watcher);
         Ok(())
     }
-}
-
-/// Gives a leader its job, and waits for the end. Returns that, and the files that the job was writing if it has been killed.
-/// Calls `executed` when the command of a detached job runs.
-fn follow(
-    services: &Services,
-    (job, leader): (JobId, &UnixStream),
-    (mut spec, mut streams): (Spec, Vec<OwnedFd>),
-    mut executed: impl FnMut(),
-) -> (Result<Exit, String>, Vec<NodeId>) {
-    let (keeper, saver, work) = (&services.keeper, &services.saver, spec.work);
-    // A task's keeper has cleaned up.
-    let mut saved = if work == Work::Task {
-        Vec::new()
-    } else {
-        saver.shelf.take(Purpose::Cleanup)
-    };
-    let mut terms = fetch::Terms::default();
-    if work.is_about_saved() {
-        let siblings = (services.siblings.as_ref()).filter(|_| services.detached.is_none());
-        terms.are_more_to_come = siblings.is_some_and(|siblings| siblings.check(leader));
-        saver.save();
-        saved.extend(saver.shelf.take(Purpose::Cleanup));
-        saved.splice(..0, saver.shelf.take(Purpose::Changes));
-        terms.spares = work == Work::Discard && saved.iter().any(|saved| saved.is_awaited);
-        saved.retain(|saved| !(terms.spares && saved.is_awaited));
-        (saved.iter()).for_each(|saved| saver.note_fetch(saved));
-        if let Some(Ok(file)) = services.detached.as_ref().map(|job| job.open_conflicts()) {
-            let (numbers, source) = (vec![libc::STDOUT_FILENO], Source::Stream(Channel::Log));
-            spec.files.push(Inherited { numbers, source });
-            streams.push(file.into());
-            terms.logs_conflicts = true;
-        }
-    }
-    saved.truncate(FILES_MAX);
-    terms.owners = saved.iter().map(|saved| saved.owner.clone()).collect();
-    let files = streams.iter().map(AsFd::as_fd);
-    let files = Vec::from_iter(files.chain(saved.iter().map(|saved| saved.file.as_fd())));
-    // If it fails, the leader's report says why.
-    let _ = local::send(leader, &(&spec, terms), &files);
-    drop((spec, streams));
-    let mut incomplete = Vec::new();
-    let exit = loop {
-        match local::receive(leader) {
-            Ok((Report::Leads(session), _)) => services.files.actors.lead(job, session),
-            Ok((Report::Executed, _)) => executed(),
-            Ok((Report::Outlived, _)) => {
-                (services.detached.iter()).for_each(|job| job.note_outlived())
-            }
-            Ok((Report::Abandoned(group), _)) => {
-                services.processes.await_stop(group);
-                incomplete = keeper.being_written(group);
-                // The next receive finds the leader's end.
-                let _ = local::send(leader, &(), &[]);
-            }
-            Ok((Report::Ended(exit), _)) if !keeper.is_killing() => break exit,
-            // The job has been hung up on, or its leader has been killed.
-            _ => {
-                if work == Work::Detach {
-                    // Nobody else could end its other processes.
-                    keeper.kill();
-                }
-                let exit = Exit {
-                    status: libc::SIGKILL,
-                    ..Exit::default()
-                };
-                return (Ok(exit), keeper.date_back_after_kill());
-            }
-        }
-    };
-    keeper.date_back(&incomplete);
-    if work.is_about_saved() || !saved.is_empty() {
-        services.files.await_home(|replica| replica.barrier());
-        let is_done = |exit: &Exit| !work.is_about_saved() || fetch::is_done(exit.status);
-        saver.retire(saved, exit.as_ref().is_ok_and(is_done));
-    }
-    (exit, incomplete)
-}
-
-/// Tells home that a job has ended. `before`: the costs at its start.
-fn conclude(
-    services: &Services,
-    job: JobId,
-    (report, incomplete): (Result<Exit, String>, Vec<NodeId>),
-    streams: &[Arc<Stream>],
-    before: &Costs,
-) {
-    let files = &services.files;
-    let after = services.conclude();
-    streams.iter().for_each(|stream| stream.conclude());
-    let costs = files.costs();
-    let held = costs
-        .held
-        .iter()
-        .zip(before.held)
-        .map(|(now, before)| *now - before);
-    let ending = report.map(|exit| Ending {
-        exit,
-        after,
-        now: clock::now(),
-        waited: costs.waited - before.waited,
-        misses: costs.misses - before.misses,
-        locked: held.max().unwrap_or_default(),
-        incomplete,
-    });
-    files.actors.end(job);
-    files.home.send(&ToHome::Ended(job, ending));
 }

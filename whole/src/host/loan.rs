@@ -1,7 +1,7 @@
 //! What a container has of its host: the directories of `--there`, the [GPUs](gpu), and the network.
 //!
 //! The runtime finds and checks the files. The init opens them while it still sees the host's tree, and binds them
-//! below the container's `/dev`. From there each directory is bound on its [mount point](super::fuse::points).
+//! below the container's `/dev`. From there each directory is bound on its [mount point](super::points).
 
 mod gpu;
 
@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use node::there::DIRECTORIES_MAX;
 use protocol::messages::supervisor_setup::{Borrowed, Lent, Origin, There};
+
+use crate::shared::locate;
 
 /// Where the directories are within `/dev`.
 const STASH: &str = ".there";
@@ -62,8 +64,7 @@ impl Bind {
     /// Opens the file with `O_PATH`, unless its path leads to another than the file that has been checked.
     pub(crate) fn open(&self) -> anyhow::Result<File> {
         let path = self.source.display();
-        let file = super::container::mounts::locate(&self.source)
-            .with_context(|| format!("open {path}"))?;
+        let file = locate(&self.source).with_context(|| format!("open {path}"))?;
         ensure!(
             self.is(&file.metadata()?)
                 && fs::read_link(crate::shared::by_proc(&file))? == self.source,

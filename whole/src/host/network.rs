@@ -15,15 +15,16 @@ mod unix;
 
 use std::io;
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Condvar};
 use std::time::Duration;
 
 use socket2::Socket;
-use sys::thread::lock;
+use sys::thread::{Ranked, lock};
 
 use super::calls::{Call, Verdict};
 use super::files::Files;
 use super::questions::Questions;
+use crate::host::lock_order;
 use crate::shared::sockets::{Addresses, Kind, News, Notice};
 use crate::shared::threads;
 use crate::shared::wire::{StreamId, ToHome};
@@ -40,7 +41,7 @@ pub(super) struct Network {
     factory: Factory,
     /// `None`: the network is the host's.
     wire: Option<packets::Wire>,
-    table: Mutex<Table>,
+    table: Ranked<Table>,
     filled: Condvar,
     pub(super) connections: Connections,
 }
@@ -73,11 +74,14 @@ impl Network {
             questions: Arc::clone(questions),
             wire: (!is_of_host).then(open_wire).transpose()?,
             factory,
-            table: Mutex::new(Table {
-                addresses: Addresses::default(),
-                twins: twins::Twins::new()?,
-                datagrams: datagrams::Datagrams::default(),
-            }),
+            table: Ranked::new(
+                &lock_order::TABLE,
+                Table {
+                    addresses: Addresses::default(),
+                    twins: twins::Twins::new()?,
+                    datagrams: datagrams::Datagrams::default(),
+                },
+            ),
             filled: Condvar::new(),
             connections: Connections::new(files),
         });
@@ -91,9 +95,7 @@ impl Network {
         let own = Arc::clone(&network);
         threads::spawn("twins", move || {
             loop {
-                drop(threads::wait(&own.filled, &own.table, |table| {
-                    !table.is_empty()
-                }));
+                drop(own.table.wait(&own.filled, None, |table| !table.is_empty()));
                 std::thread::sleep(REAP_EVERY);
                 own.catch_up();
             }

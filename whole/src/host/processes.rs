@@ -15,7 +15,8 @@ use rustix::fs::{AtFlags, CWD, StatxFlags};
 use sys::proc_text;
 use sys::proc_text::stat::{Field, Stat};
 
-use super::files::Files;
+use super::kernel::Kernel;
+use crate::shared::locate;
 use crate::shared::threads;
 use crate::shared::wire::{Identity, Process};
 
@@ -30,7 +31,7 @@ const STOPS_WITHIN: Duration = Duration::from_secs(2);
 
 pub(crate) struct Processes {
     proc: File,
-    files: Arc<Files>,
+    kernel: Arc<Kernel>,
     /// Whether a thread has been reading mappings for too long.
     is_stuck: AtomicBool,
 }
@@ -83,10 +84,10 @@ fn inode_behind(link: &Path, kind: u32, devices: &[u64]) -> Option<u64> {
 }
 
 impl Processes {
-    pub(super) fn new(proc: File, files: &Arc<Files>) -> Processes {
+    pub(super) fn new(proc: File, kernel: &Arc<Kernel>) -> Processes {
         Processes {
             proc,
-            files: Arc::clone(files),
+            kernel: Arc::clone(kernel),
             is_stuck: false.into(),
         }
     }
@@ -212,15 +213,14 @@ impl Processes {
 
     /// Whether one of those [writers](OpenFiles::writers) still has the file with this inode number.
     pub(super) fn still_writes(&self, link: &Path, ino: u64) -> bool {
-        let is_same =
-            || inode_behind(link, libc::S_IFREG, &self.files.kernel.devices()) == Some(ino);
+        let is_same = || inode_behind(link, libc::S_IFREG, &self.kernel.devices()) == Some(ino);
         // The descriptor may be replaced in between.
         is_same() && permits(link, libc::S_IWUSR) && is_same()
     }
 
     /// Returns the links in `/proc` to the replica's files of one `kind`, each with its inode number.
     fn links(&self, group: Option<i32>, kind: u32) -> impl Iterator<Item = (PathBuf, u64)> {
-        let devices = self.files.kernel.devices();
+        let devices = self.kernel.devices();
         let tables = self
             .directories_of(group)
             .filter_map(|directory| fs::read_dir(directory + "/fd").ok());
@@ -232,7 +232,7 @@ impl Processes {
 
     /// Returns the inode numbers of all that processes can reach without a path from the root.
     pub(super) fn held(self: &Arc<Self>) -> HashSet<u64> {
-        let (mut held, devices) = (self.open_files(None).all, self.files.kernel.devices());
+        let (mut held, devices) = (self.open_files(None).all, self.kernel.devices());
         held.extend(self.links(None, libc::S_IFDIR).map(|(_, ino)| ino));
         let links = self
             .directories()
@@ -245,8 +245,7 @@ impl Processes {
     pub(super) fn fifos(&self) -> HashMap<NodeId, bool> {
         let mut found = HashMap::default();
         for (link, _) in self.links(None, libc::S_IFIFO) {
-            let fifo = super::container::mounts::locate(&link)
-                .and_then(|file| self.files.kernel.identify(file.into()));
+            let fifo = locate(&link).and_then(|file| self.kernel.identify(file.into()));
             if let Ok(Some(fifo)) = fifo
                 && permits(&link, libc::S_IRUSR | libc::S_IWUSR)
             {
@@ -271,7 +270,7 @@ impl Processes {
         let mut open = self.descriptors(group);
         let (own, (sender, mapped)) = (Arc::clone(self), mpsc::channel());
         let read = move || {
-            let (devices, mut found) = (own.files.kernel.devices(), HashSet::default());
+            let (devices, mut found) = (own.kernel.devices(), HashSet::default());
             for directory in own.directories_of(group) {
                 let text = proc_text::bytes(directory + "/maps").unwrap_or_default();
                 let text = String::from_utf8_lossy(&text);

@@ -17,7 +17,7 @@ use sys::thread::lock;
 
 use super::files::Files;
 use super::files::saver::Saver;
-use super::keeper::Keeper;
+use super::terminator::Terminator;
 use crate::shared::requests::{abstract_names, check_peer};
 use crate::shared::sockets::abstract_address;
 use crate::shared::threads;
@@ -33,7 +33,7 @@ impl Siblings {
     /// home.
     pub(super) fn join(
         files: &Arc<Files>,
-        keeper: &Arc<Keeper>,
+        terminator: &Arc<Terminator>,
         saver: &Arc<Saver>,
     ) -> anyhow::Result<Siblings> {
         let siblings = Siblings {
@@ -43,18 +43,19 @@ impl Siblings {
         let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(
             [&*siblings.family, &siblings.own].concat(),
         )?)?;
-        let (files, keeper, saver) = (Arc::clone(files), Arc::clone(keeper), Arc::clone(saver));
+        let (files, terminator, saver) =
+            (Arc::clone(files), Arc::clone(terminator), Arc::clone(saver));
         threads::spawn("siblings", move || {
             let asking = listener.incoming().map_while(Result::ok);
             for mut socket in asking.filter(|socket| check_peer(socket).is_ok()) {
                 let has_home = !lock(&files.state).is_lost && files.ping(SHORT_WAIT);
                 let is_busy = lock(&files.state).is_busy && !saver.only_fetches();
-                if !has_home && is_busy && !keeper.is_killing() {
-                    saver.save_so_far(&keeper.being_written(None));
+                if !has_home && is_busy && !terminator.is_killing() {
+                    saver.save_so_far(&terminator.being_written(None));
                     // The fetch may have been interrupted.
                     let _ = socket.write_all(&[0]);
                 } else if !has_home {
-                    keeper.lose_home();
+                    terminator.lose_home();
                     saver.await_rest();
                 }
                 saver.save();

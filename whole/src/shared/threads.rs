@@ -16,10 +16,10 @@ pub(crate) fn spawn(name: &'static str, work: impl FnOnce() + Send + 'static) ->
     spawn_joinable(name, work).map(drop)
 }
 
-pub(crate) fn spawn_joinable(
+pub(crate) fn spawn_joinable<T: Send + 'static>(
     name: &'static str,
-    work: impl FnOnce() + Send + 'static,
-) -> io::Result<JoinHandle<()>> {
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
     sys::thread::spawn(name, STACK_BYTES, work)
 }
 

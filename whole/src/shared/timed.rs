@@ -2,30 +2,27 @@
 //! use.
 
 use std::ops::{Deref, DerefMut};
+use std::sync::Condvar;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use sys::thread::{Lock, lock};
+use sys::thread::{Lock, Rank, Ranked, RankedGuard, lock};
 
-use super::threads;
-
-#[derive(Default)]
 pub(crate) struct Timed<T> {
-    mutex: Mutex<T>,
+    mutex: Ranked<T>,
     held_ns: AtomicU64,
 }
 
 pub(crate) struct Guard<'a, T> {
-    value: MutexGuard<'a, T>,
+    value: RankedGuard<'a, T>,
     since: Instant,
     held_ns: &'a AtomicU64,
 }
 
 impl<T> Timed<T> {
-    pub(crate) fn new(value: T) -> Timed<T> {
+    pub(crate) fn new(rank: &'static Rank, value: T) -> Timed<T> {
         Timed {
-            mutex: Mutex::new(value),
+            mutex: Ranked::new(rank, value),
             held_ns: 0.into(),
         }
     }
@@ -37,7 +34,7 @@ impl<T> Timed<T> {
 
     /// Locks it when its value `is_ready`.
     pub(crate) fn wait(&self, changed: &Condvar, is_ready: impl FnMut(&T) -> bool) -> Guard<'_, T> {
-        self.time(threads::wait(changed, &self.mutex, is_ready))
+        self.time(self.mutex.wait(changed, None, is_ready))
     }
 
     /// The same, or after the time `limit`.
@@ -47,10 +44,10 @@ impl<T> Timed<T> {
         limit: Duration,
         is_ready: impl FnMut(&T) -> bool,
     ) -> Guard<'_, T> {
-        self.time(threads::wait_within(changed, &self.mutex, limit, is_ready))
+        self.time(self.mutex.wait(changed, Some(limit), is_ready))
     }
 
-    fn time<'a>(&'a self, value: MutexGuard<'a, T>) -> Guard<'a, T> {
+    fn time<'a>(&'a self, value: RankedGuard<'a, T>) -> Guard<'a, T> {
         Guard {
             value,
             since: Instant::now(),

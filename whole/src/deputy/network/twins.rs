@@ -19,6 +19,7 @@ use sys::thread::lock;
 use super::{any_like, as_seen_by, errno};
 use crate::deputy::Deputy;
 use crate::deputy::mirror::Mirror;
+use crate::shared::error;
 use crate::shared::sockets::{
     Binding, Endpoint, Kind, NAME_SERVER_PORT, News, Notice, QUEUED_BYTES_MAX, Twin,
     abstract_address, on_wire,
@@ -50,10 +51,6 @@ struct Table {
 enum Work {
     Listen(NodeId),
     Send(SocketAddr, ByteBuf),
-}
-
-fn error(errno: i32) -> io::Error {
-    io::Error::from_raw_os_error(errno)
 }
 
 impl Table {

@@ -28,7 +28,7 @@ pub(crate) fn execute(mut spec: Spec, files: Vec<OwnedFd>, saved: &Saved) -> i32
     if let Some(number) = spec.jobs {
         add_workers(
             &mut spec.environment,
-            number.unwrap_or_else(crate::host::cores),
+            number.unwrap_or_else(node::resources::cpus::workers),
         );
     }
     let entry = |(name, value): &(OsString, OsString)| {

@@ -1,6 +1,5 @@
 //! The first process of a container. It builds the root, forks the [leader](super::leader) of each job, makes sockets, and reaps orphans.
 
-use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
@@ -16,14 +15,14 @@ use sys::limits;
 use sys::process::{self, Ids, Side};
 use sys::signal_sets::{self, Pending};
 
-use super::mounts::{self, Mounts, Wanted};
+use super::mounts::{Mounts, Wanted};
 use super::terminals::Terminals;
 use super::{leader, root};
 use crate::host::loan::{Bind, Loan};
-use crate::host::{calls, network};
+use crate::host::{handlers, network};
 use crate::shared::interpreters::{Registered, Rules};
 use crate::shared::wire::JobId;
-use crate::shared::{local, threads};
+use crate::shared::{local, locate, threads};
 
 /// Signals that programs do not send. After the second the init hangs up on all processes, and ends with the last.
 const PARENT_IS_DEAD: Signal = Signal::SIGSTKFLT;
@@ -35,7 +34,7 @@ const WITHHELD: [u32; 3] = [12, 13, 21];
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum ToInit {
-    /// Its ids are mapped. The answer has the files of [`Mounted`](crate::host::fuse::kernel::Mounted).
+    /// Its ids are mapped. The answer has the files of [`Mounted`](crate::host::kernel::Mounted), and `/proc`.
     Mount,
     /// The answer is [`FromInit::Entered`].
     Enter {
@@ -43,7 +42,7 @@ pub(crate) enum ToInit {
         pids: Vec<i32>,
         device: u64,
     },
-    /// Comes with a socket for [`mounts::Progress`], which the init closes when it is done.
+    /// Comes with a socket for [`Progress`](super::mounts::Progress), which the init closes when it is done.
     Arrange(Vec<Wanted>),
     /// A layer of `/dev/shm` has changed. Comes with such a socket, too.
     Refresh,
@@ -86,14 +85,14 @@ fn prepare(parent: &UnixStream, ids: Ids, loan: &Loan) -> anyhow::Result<(UnixSt
         .binds()
         .map(Bind::open)
         .collect::<Result<Vec<_>, _>>()?;
-    let (place, channel) = root::mount(ids, loan)?;
+    let (place, channel, proc) = root::mount(ids, loan)?;
     local::send(
         parent,
         &FromInit::Mounted,
-        &[channel.as_fd(), mounts::locate(place)?.as_fd()],
+        &[channel.as_fd(), locate(place)?.as_fd(), proc.as_fd()],
     )?;
-    drop(channel);
-    let fuse = mounts::locate("/dev/fuse")?;
+    drop((channel, proc));
+    let fuse = locate("/dev/fuse")?;
     let (
         ToInit::Enter {
             hostname,
@@ -127,7 +126,7 @@ fn prepare(parent: &UnixStream, ids: Ids, loan: &Loan) -> anyhow::Result<(UnixSt
         .into_iter()
         .try_for_each(sys::privileges::bound)
         .context("drop capabilities")?;
-    let calls = calls::trap(ids, loan).map_err(|error| match error.raw_os_error() {
+    let calls = handlers::trap(ids, loan).map_err(|error| match error.raw_os_error() {
         Some(libc::EBUSY) => anyhow!("another program serves the system calls of this login by seccomp, as WSL2 does with mirrored networking, and the kernel allows only one: use another host"),
         _ => anyhow!("install a seccomp filter: {error}"),
     })?;
@@ -135,11 +134,7 @@ fn prepare(parent: &UnixStream, ids: Ids, loan: &Loan) -> anyhow::Result<(UnixSt
     local::send(
         parent,
         &FromInit::Entered,
-        &[
-            File::open("/proc")?.as_fd(),
-            calls.as_fd(),
-            of_parent.as_fd(),
-        ],
+        &[calls.as_fd(), of_parent.as_fd()],
     )?;
     Ok((factory, Mounts::new(fuse, device, ids)?))
 }

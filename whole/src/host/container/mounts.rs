@@ -1,10 +1,9 @@
 //! The init's copies of home's mounts. They give each file system a device number of its own, so that
 //! `rm --one-file-system` stops where it would at home, and each mount its flags.
 
-use std::ffi::OsStr;
 use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
@@ -14,11 +13,10 @@ use serde::{Deserialize, Serialize};
 use sys::process::Ids;
 
 use super::root::{self, FUSE_FLAGS};
+use crate::host::points::SHORTCUT;
 use crate::shared::view::SHARED_MEMORY;
-use crate::shared::{by_proc, local};
+use crate::shared::{by_proc, local, locate};
 
-/// A name that begins so leads the init to the file with the id that follows, in any directory.
-const SHORTCUT: &str = ".homenode-mount-";
 const NO_TEXT: Option<&str> = None;
 
 /// A mount that the container is to have.
@@ -33,7 +31,7 @@ pub(crate) struct Wanted {
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Progress {
     /// A new FUSE file system has this root. It comes with the files of
-    /// [`Mounted`](crate::host::fuse::kernel::Mounted).
+    /// [`Mounted`](crate::host::kernel::Mounted).
     Connected(Mount),
     /// The file system with this root has no mount any more.
     Disconnected(NodeId),
@@ -61,24 +59,6 @@ pub(crate) struct Mounts {
     ids: Ids,
     /// The container's root first.
     attached: Vec<Attached>,
-}
-
-/// Returns the file that a lookup of `name` by the process `pid` is to find, if that is the init's shortcut.
-pub(crate) fn wanted_file(pid: u32, name: &OsStr) -> Option<NodeId> {
-    (pid == 1)
-        .then_some(name)?
-        .to_str()?
-        .strip_prefix(SHORTCUT)?
-        .parse()
-        .ok()
-        .map(NodeId)
-}
-
-pub(crate) fn locate(path: impl AsRef<Path>) -> std::io::Result<File> {
-    File::options()
-        .read(true)
-        .custom_flags(libc::O_PATH)
-        .open(path)
 }
 
 impl Attached {

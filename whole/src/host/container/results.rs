@@ -2,7 +2,7 @@
 //! those of `--bring`.
 //!
 //! The job's leader copies them into the directory that home has by the same name, which it reaches by an
-//! [alias](crate::host::fuse::points::alias). So they enter the log as any other change.
+//! [alias](crate::host::points::alias). So they enter the log as any other change.
 
 mod kinds;
 
@@ -17,8 +17,8 @@ use node::bring::Wanted;
 use protocol::messages::supervisor_setup::Origin;
 use replica::Time;
 
-use crate::host::fuse::points::alias;
 use crate::host::loan::Loan;
+use crate::host::points::alias;
 use crate::shared::clock;
 use crate::shared::entries::mtime;
 use crate::shared::job::{Exit, NOT_WRITTEN, Spec, Work};

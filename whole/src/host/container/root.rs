@@ -89,8 +89,9 @@ pub(crate) fn mount_fuse(channel: &File, at: &Path, ids: Ids) -> nix::Result<()>
     )
 }
 
-/// Mounts the container's root for a user with these ids. Returns its place, and the descriptor that serves it.
-pub(crate) fn mount(ids: Ids, loan: &Loan) -> anyhow::Result<(&'static str, File)> {
+/// Mounts the container's root for a user with these ids. Returns its place, the descriptor that serves it, and a
+/// `/proc` of the container that has no place.
+pub(crate) fn mount(ids: Ids, loan: &Loan) -> anyhow::Result<(&'static str, File, File)> {
     nix::mount::mount(
         NO_TEXT,
         "/",
@@ -112,16 +113,18 @@ pub(crate) fn mount(ids: Ids, loan: &Loan) -> anyhow::Result<(&'static str, File
         })
         .context("there is no /tmp")?;
     // The kernel lets a user mount a /proc only where one is fully visible already.
-    mount_new("proc", place, like("/proc"), "").and_then(|()| umount2(place, MntFlags::empty())).map_err(|errno| {
+    mount_new("proc", place, like("/proc"), "").map_err(|errno| {
         anyhow!(
             "mount /proc: {}; parts of this machine's /proc are masked, which its administrator ends by `docker run --security-opt \
              systempaths=unconfined`, or by ProtectKernelTunables=no in `systemctl edit`",
             errno.desc()
         )
     })?;
+    let proc = File::open(place).context("open /proc")?;
+    umount2(place, MntFlags::MNT_DETACH).context("detach /proc")?;
     mount_fuse(&device, place.as_ref(), ids)
         .map_err(|errno| refusal("mount a FUSE file system", errno))?;
-    Ok((place, device))
+    Ok((place, device, proc))
 }
 
 /// Completes the tree at `place`, and makes it the root. Of this machine's files only those that are `lent` stay in

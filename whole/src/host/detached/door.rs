@@ -25,29 +25,29 @@ const IPS_MAX: usize = 8;
 
 /// The first frame of both lanes of a relay.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::host) struct Hello {
+pub(crate) struct Hello {
     /// Of the relay. It stands for the runtime when home asks whether that lives.
-    pub(in crate::host) pid: u32,
+    pub(crate) pid: u32,
     /// Whether systemd kills what is left of a login on the relay's machine.
-    pub(in crate::host) ends_at_logout: bool,
+    pub(crate) ends_at_logout: bool,
 }
 
 /// Ends both lanes of a visit.
 #[derive(Clone, Default)]
-pub(in crate::host) struct Lanes {
+pub(crate) struct Lanes {
     closers: Vec<Closer>,
     are_closed: Arc<AtomicBool>,
 }
 
 /// The lanes of one relay.
-pub(in crate::host) struct Visit {
-    pub(in crate::host) hello: Hello,
-    pub(in crate::host) control: (Sender, Receiver),
-    pub(in crate::host) log: Sender,
-    pub(in crate::host) lanes: Lanes,
+pub(crate) struct Visit {
+    pub(crate) hello: Hello,
+    pub(crate) control: (Sender, Receiver),
+    pub(crate) log: Sender,
+    pub(crate) lanes: Lanes,
 }
 
-pub(in crate::host) struct Door(mpsc::Receiver<Visit>);
+pub(crate) struct Door(mpsc::Receiver<Visit>);
 
 /// A control lane that waits for its log's lane.
 type Half = (Hello, Closer, (Sender, Receiver));
@@ -62,7 +62,7 @@ struct Porter {
 
 impl Hello {
     /// Returns that of a runtime which has its own lanes to home.
-    pub(in crate::host) fn own() -> Hello {
+    pub(crate) fn own() -> Hello {
         Hello {
             pid: std::process::id(),
             ends_at_logout: false,
@@ -70,11 +70,7 @@ impl Hello {
     }
 
     /// Returns the last message of a handover.
-    pub(in crate::host) fn end(
-        self,
-        last_job: wire::JobId,
-        reached: replica::Seq,
-    ) -> wire::Handover {
+    pub(crate) fn end(self, last_job: wire::JobId, reached: replica::Seq) -> wire::Handover {
         wire::Handover::End {
             last_job,
             reached,
@@ -84,32 +80,32 @@ impl Hello {
 }
 
 impl Lanes {
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.are_closed.store(true, Relaxed);
         self.closers.iter().for_each(Closer::close);
     }
 
-    pub(super) fn are_closed(&self) -> bool {
+    pub(crate) fn are_closed(&self) -> bool {
         self.are_closed.load(Relaxed)
     }
 }
 
 impl Visit {
     /// Tells the relay that it is served.
-    pub(in crate::host) fn admit(&mut self) -> Result<(), LaneError> {
+    pub(crate) fn admit(&mut self) -> Result<(), LaneError> {
         self.control.0.begin();
         self.control.0.send(Kind::Whole, 0)
     }
 }
 
-pub(super) fn machine() -> anyhow::Result<String> {
+pub(crate) fn machine() -> anyhow::Result<String> {
     let name = nix::unistd::gethostname().context("read the host name")?;
     Ok(name.to_string_lossy().into_owned())
 }
 
 impl Door {
     /// Listens, and says where as the last line of standard error.
-    pub(in crate::host) fn open(job: &Detached) -> anyhow::Result<Door> {
+    pub(crate) fn open(job: &Detached) -> anyhow::Result<Door> {
         let ip = if job.is_queued {
             Ipv4Addr::UNSPECIFIED
         } else {
@@ -147,7 +143,7 @@ impl Door {
     }
 
     /// Waits for the first visit, unless one of the blocked `signals` comes.
-    pub(in crate::host) fn first(&self, signals: SigSet) -> anyhow::Result<Visit> {
+    pub(crate) fn first(&self, signals: SigSet) -> anyhow::Result<Visit> {
         let (since, signals) = (
             Instant::now(),
             SignalFd::with_flags(&signals, SfdFlags::SFD_NONBLOCK)?,
@@ -164,7 +160,7 @@ impl Door {
         }
     }
 
-    pub(super) fn next(&self) -> Option<Visit> {
+    pub(crate) fn next(&self) -> Option<Visit> {
         self.0.recv().ok()
     }
 }

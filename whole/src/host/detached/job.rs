@@ -38,9 +38,9 @@ const CANCELLED_WITHIN: Duration = Duration::from_secs(10);
 /// Processes that outlive the command by so much are worth a notice.
 const OUTLIVED_FOR: Duration = Duration::from_secs(2);
 /// How soon a reader that has gone is noticed, and a write to a full disk is repeated.
-pub(super) const POLL_EVERY: Duration = Duration::from_millis(500);
+pub(crate) const POLL_EVERY: Duration = Duration::from_millis(500);
 
-pub(in crate::host) struct DetachedJob {
+pub(crate) struct DetachedJob {
     directory: PathBuf,
     /// Set when the job begins, or is found to have ended.
     transcript: OnceLock<Transcript>,
@@ -72,10 +72,7 @@ struct Pipe {
 
 impl DetachedJob {
     /// Makes the directory of a `job` that this runtime is to run, or else finds it.
-    pub(in crate::host) fn open(
-        setup: &RuntimeSetup,
-        job: &Detached,
-    ) -> anyhow::Result<DetachedJob> {
+    pub(crate) fn open(setup: &RuntimeSetup, job: &Detached) -> anyhow::Result<DetachedJob> {
         ensure!(
             setup.storage.lent.is_none(),
             "a member of a cluster takes no detached jobs: reach it with --ssh"
@@ -104,21 +101,21 @@ impl DetachedJob {
     }
 
     /// Removes the directory of a job that has never been started.
-    pub(in crate::host) fn remove_if_unused(&self) {
+    pub(crate) fn remove_if_unused(&self) {
         // ENOTEMPTY: it has been.
         let _ = (self.life() == Life::Waiting).then(|| fs::remove_dir(&self.directory));
     }
 
-    pub(super) fn has_begun(&self) -> bool {
+    pub(crate) fn has_begun(&self) -> bool {
         self.directory.join(OUTPUT).exists()
     }
 
     /// Whether its last process has ended. Its runtime may still be saving its changes.
-    pub(super) fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         self.directory.join(PENDING_STATUS).exists()
     }
 
-    pub(super) fn has_recorded_end(&self) -> bool {
+    pub(crate) fn has_recorded_end(&self) -> bool {
         self.recorded_status().is_some()
     }
 
@@ -130,7 +127,7 @@ impl DetachedJob {
     }
 
     /// Takes in what the job's runtime has left at its end.
-    pub(in crate::host) fn read_end(&self) -> io::Result<()> {
+    pub(crate) fn read_end(&self) -> io::Result<()> {
         let found = match File::open(self.directory.join(OUTPUT)) {
             // The job has not begun, or its removal was cut short.
             Err(error) if error.kind() == ErrorKind::NotFound => File::open("/dev/null"),
@@ -142,12 +139,12 @@ impl DetachedJob {
         Ok(())
     }
 
-    pub(super) fn life(&self) -> Life {
+    pub(crate) fn life(&self) -> Life {
         lock(&self.state).life
     }
 
     /// Takes in an `event`, and does what follows from it.
-    pub(in crate::host) fn apply(&self, event: Event) -> io::Result<()> {
+    pub(crate) fn apply(&self, event: Event) -> io::Result<()> {
         let mut state = lock(&self.state);
         self.changed.notify_all();
         match state.life.apply(event) {
@@ -173,70 +170,70 @@ impl DetachedJob {
     }
 
     /// The same for an event whose action has nobody to report to. A job whose status is not committed counts as lost.
-    pub(in crate::host) fn note(&self, event: Event) {
+    pub(crate) fn note(&self, event: Event) {
         let _ = self.apply(event);
     }
 
     /// Returns when it no longer [needs its container](Life::needs_container).
-    pub(in crate::host) fn await_record(&self) {
+    pub(crate) fn await_record(&self) {
         let is_recorded = |state: &State| !state.life.needs_container();
         drop(threads::wait(&self.changed, &self.state, is_recorded));
     }
 
-    pub(super) fn transcript(&self) -> Option<&Transcript> {
+    pub(crate) fn transcript(&self) -> Option<&Transcript> {
         self.transcript.get()
     }
 
     /// Waits a moment for output behind `offset`, unless the job has ended.
-    pub(super) fn await_output(&self, offset: u64) -> Life {
+    pub(crate) fn await_output(&self, offset: u64) -> Life {
         let has_news =
             |state: &State| self.transcript.wait().len() > offset || state.life.status().is_some();
         threads::wait_within(&self.changed, &self.state, POLL_EVERY, has_news).life
     }
 
     /// Records that the command has ended, and other processes run on.
-    pub(in crate::host) fn note_outlived(&self) {
+    pub(crate) fn note_outlived(&self) {
         lock(&self.state).outlived = Some(Instant::now());
     }
 
-    pub(super) fn is_long_outlived(&self) -> bool {
+    pub(crate) fn is_long_outlived(&self) -> bool {
         (lock(&self.state).outlived).is_some_and(|since| since.elapsed() > OUTLIVED_FOR)
     }
 
-    pub(super) fn temporary_directories(&self) -> Vec<PathBuf> {
+    pub(crate) fn temporary_directories(&self) -> Vec<PathBuf> {
         lock(&self.state).temporary.clone()
     }
 
     /// Lets the job find the end of the input whose stream has this `index`.
-    pub(in crate::host) fn end_input(&self, index: u16) {
+    pub(crate) fn end_input(&self, index: u16) {
         lock(&self.state).inputs.remove(&index);
     }
 
     /// Records that the open inputs will never end: home has left.
-    pub(super) fn cut_input(&self) {
+    pub(crate) fn cut_input(&self) {
         let State {
             inputs, cut_inputs, ..
         } = &mut *lock(&self.state);
         cut_inputs.extend(inputs.drain().map(|(_, file)| file));
     }
 
-    pub(super) fn has_lost_input(&self) -> bool {
+    pub(crate) fn has_lost_input(&self) -> bool {
         !lock(&self.state).cut_inputs.is_empty()
     }
 
     /// Opens the file to which a fetch adds its conflicts.
-    pub(in crate::host) fn open_conflicts(&self) -> io::Result<File> {
+    pub(crate) fn open_conflicts(&self) -> io::Result<File> {
         (File::options().append(true).create(true)).open(self.directory.join(CONFLICTS))
     }
 
-    pub(super) fn conflicts(&self) -> Vec<String> {
+    pub(crate) fn conflicts(&self) -> Vec<String> {
         let text = fs::read_to_string(self.directory.join(CONFLICTS)).unwrap_or_default();
         text.lines().map(str::to_owned).collect()
     }
 
     /// Begins to keep the output of the job with this `spec`. It replaces the console among the job's ends of its
     /// `streams`, and adds those for the output.
-    pub(in crate::host) fn begin(
+    pub(crate) fn begin(
         self: &Arc<Self>,
         spec: &mut Spec,
         streams: &mut Vec<OwnedFd>,
@@ -322,7 +319,7 @@ impl DetachedJob {
 
     /// Records that the job's last process has ended, behind all that it has written. `exit`: the command's end, or
     /// why it could not be started.
-    pub(in crate::host) fn finish(&self, exit: Result<&Exit, &String>) {
+    pub(crate) fn finish(&self, exit: Result<&Exit, &String>) {
         let pipes = std::mem::take(&mut lock(&self.state).pipes);
         for pipe in pipes {
             let mut left = sys::room::unread(&pipe.file).unwrap_or(0);
@@ -341,7 +338,7 @@ impl DetachedJob {
 
     /// Puts the output of a finished job on the disk. It waits for room, unless the job is collected, or the container
     /// `is_ending`.
-    pub(in crate::host) fn persevere(&self, is_ending: impl Fn() -> bool) {
+    pub(crate) fn persevere(&self, is_ending: impl Fn() -> bool) {
         let since = Instant::now();
         while self.life().needs_container() {
             if self
@@ -370,7 +367,7 @@ impl DetachedJob {
     }
 
     /// Sends SIGTERM to the job's processes, and has them killed unless they end in time.
-    pub(super) fn cancel(&self) {
+    pub(crate) fn cancel(&self) {
         self.note(Event::Cancelled);
         let has_ended = |state: &State| !matches!(state.life, Life::Running(_));
         drop(threads::wait_within(

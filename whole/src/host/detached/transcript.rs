@@ -10,7 +10,7 @@ use sys::thread::lock;
 
 use crate::shared::output;
 
-pub(super) struct Transcript {
+pub(crate) struct Transcript {
     file: File,
     /// Held while the file is written. Its lock comes before that of the tail.
     writer: Mutex<()>,
@@ -25,7 +25,7 @@ struct Tail {
 
 impl Transcript {
     /// Continues behind what the `file` has.
-    pub(super) fn new(file: File) -> io::Result<Transcript> {
+    pub(crate) fn new(file: File) -> io::Result<Transcript> {
         let tail = Tail {
             offset: file.metadata()?.len(),
             bytes: Vec::new(),
@@ -37,18 +37,18 @@ impl Transcript {
         })
     }
 
-    pub(super) fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         let tail = lock(&self.tail);
         tail.offset + tail.bytes.len() as u64
     }
 
     /// Adds at most [`output::BYTES_MAX`] `bytes` of a `descriptor`.
-    pub(super) fn push(&self, descriptor: u8, bytes: &[u8]) {
+    pub(crate) fn push(&self, descriptor: u8, bytes: &[u8]) {
         (lock(&self.tail).bytes).extend(output::record(descriptor, bytes));
     }
 
     /// Writes what the file lacks. It can be repeated after an error.
-    pub(super) fn flush(&self) -> io::Result<()> {
+    pub(crate) fn flush(&self) -> io::Result<()> {
         let _writer = lock(&self.writer);
         let tail = lock(&self.tail);
         let (offset, bytes) = (tail.offset, tail.bytes.clone());
@@ -60,12 +60,12 @@ impl Transcript {
         Ok(())
     }
 
-    pub(super) fn sync(&self) -> io::Result<()> {
+    pub(crate) fn sync(&self) -> io::Result<()> {
         self.flush().and_then(|()| self.file.sync_all())
     }
 
     /// Returns some of the bytes from `offset` to `end`, which is within the [length](Self::len).
-    pub(super) fn read(&self, offset: u64, end: u64) -> io::Result<Vec<u8>> {
+    pub(crate) fn read(&self, offset: u64, end: u64) -> io::Result<Vec<u8>> {
         let tail = lock(&self.tail);
         if let Some(skipped) = offset.checked_sub(tail.offset) {
             let rest = tail.bytes.iter().skip(skipped as usize);

@@ -4,7 +4,7 @@
 //! change counts for all jobs. A task's own temporary file does not bind it: its next run makes another.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 
 use foldhash::{HashMap, HashSet};
 use replica::{ANYBODY, Author, NodeId};
@@ -17,9 +17,8 @@ use crate::shared::wire::JobId;
 /// The mode of mkstemp(3).
 const TEMPORARY_MODE: u16 = 0o600;
 
-#[derive(Default)]
 pub(crate) struct Actors {
-    pub(crate) processes: OnceLock<Arc<Processes>>,
+    processes: Arc<Processes>,
     known: Mutex<Known>,
 }
 
@@ -53,6 +52,13 @@ impl Known {
 }
 
 impl Actors {
+    pub(super) fn new(processes: &Arc<Processes>) -> Actors {
+        Actors {
+            processes: Arc::clone(processes),
+            known: Mutex::default(),
+        }
+    }
+
     /// A job is about to start.
     pub(crate) fn begin(&self, job: JobId, spec: &Spec) {
         let mut known = lock(&self.known);
@@ -97,7 +103,7 @@ impl Actors {
     /// Returns the session of a `thread`, or that of the job from which it descends.
     fn find_session(&self, mut thread: u32) -> Option<i32> {
         loop {
-            let (session, parent) = self.processes.get()?.session(thread)?;
+            let (session, parent) = self.processes.session(thread)?;
             if parent <= 1 || lock(&self.known).jobs.contains_key(&session) {
                 return Some(session);
             }

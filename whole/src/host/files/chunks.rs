@@ -15,6 +15,7 @@ use sys::thread::lock;
 use super::packs::{Key, Packs};
 use super::prefetch::Hint;
 use super::{Files, Parked, own_files};
+use crate::host::lock_order;
 use crate::shared::clock;
 use crate::shared::outbox::Outbox;
 use crate::shared::timed::Timed;
@@ -85,7 +86,7 @@ impl Chunks {
         Chunks {
             cache: store.and_then(|store| Packs::open(store, is_full).ok()),
             identity,
-            fetches: Timed::default(),
+            fetches: Timed::new(&lock_order::FETCHES, Fetches::default()),
             prefetch_due: Condvar::new(),
         }
     }

@@ -1,14 +1,15 @@
 //! Tells home which files the jobs use, and which of them they have open. Home watches the former, and holds the latter
 //! open. It has to know both before a process there hears from a job, and changes them in answer.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
-use sys::thread::lock;
+use sys::thread::{Ranked, lock};
 
 use super::Files;
 use super::prefetch::Hint;
-use crate::host::processes::{OpenFiles, Processes};
+use crate::host::lock_order;
+use crate::host::processes::OpenFiles;
 use crate::shared::wire::ToHome;
 
 /// Most ids in one message.
@@ -18,43 +19,50 @@ const SEARCH_PART: u32 = 50;
 
 pub(crate) struct Opens {
     files: Arc<Files>,
-    processes: Arc<Processes>,
     /// When the next search of descriptors is due, and that of mappings, too.
-    next_quick: Mutex<Instant>,
-    next_full: Mutex<Instant>,
+    next_quick: Ranked<Instant>,
+    next_full: Ranked<Instant>,
     is_detached: bool,
 }
 
 impl Opens {
-    pub(crate) fn new(files: &Arc<Files>, processes: &Arc<Processes>, is_detached: bool) -> Opens {
+    pub(crate) fn new(files: &Arc<Files>, is_detached: bool) -> Opens {
         Opens {
             is_detached,
             files: Arc::clone(files),
-            processes: Arc::clone(processes),
-            next_quick: Mutex::new(Instant::now()),
-            next_full: Mutex::new(Instant::now()),
+            next_quick: Ranked::new(&lock_order::SEARCH, Instant::now()),
+            next_full: Ranked::new(&lock_order::SEARCH, Instant::now()),
         }
     }
 
     /// Reports all that is open now.
     pub(crate) fn report(&self) {
-        self.search(&self.next_full, true, || self.processes.open_files(None));
+        self.search(&self.next_full, true, || {
+            self.files.processes.open_files(None)
+        });
     }
 
     /// The same, unless that would take a noticeable part of a core.
     pub(crate) fn report_now_and_then(&self) {
-        self.search(&self.next_full, false, || self.processes.open_files(None));
+        self.search(&self.next_full, false, || {
+            self.files.processes.open_files(None)
+        });
     }
 
     /// Adds the files that processes have descriptors for.
     pub(crate) fn report_before_output(&self) {
         let is_called_for = lock(&self.files.state).replica.note_output();
         self.search(&self.next_quick, is_called_for, || {
-            self.processes.descriptors(None)
+            self.files.processes.descriptors(None)
         });
     }
 
-    fn search(&self, next: &Mutex<Instant>, is_called_for: bool, find: impl FnOnce() -> OpenFiles) {
+    fn search(
+        &self,
+        next: &Ranked<Instant>,
+        is_called_for: bool,
+        find: impl FnOnce() -> OpenFiles,
+    ) {
         let (mut next, began) = (lock(next), Instant::now());
         let open = (is_called_for || began >= *next).then(find);
         if open.is_some() {

@@ -16,6 +16,7 @@ use foldhash::HashMap;
 use node::cache::Store;
 use sys::thread::lock;
 
+use crate::host::lock_order;
 use crate::shared::threads;
 use crate::shared::timed::{Guard, Timed};
 use crate::shared::wire::Digest;
@@ -106,7 +107,7 @@ impl Packs {
         is_full: impl FnOnce() + Send + 'static,
     ) -> io::Result<Arc<Packs>> {
         let packs = Arc::new(Packs {
-            state: Timed::default(),
+            state: Timed::new(&lock_order::CACHE, State::default()),
             changed: Condvar::new(),
         });
         let own = Arc::clone(&packs);

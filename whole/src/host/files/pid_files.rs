@@ -128,15 +128,14 @@ impl Files {
     }
 
     fn identify(&self, pid: i32) -> Option<Identity> {
-        let process = self.actors.processes.get()?.identify(pid)?;
+        let process = self.processes.identify(pid)?;
         Some(process).filter(|process| process.pid == pid)
     }
 
     /// Finds further pids in a `file`. Any number may be the id of a process by chance. So that process has to be the
     /// writer, its parent or its child, unless the number is the whole first line of a file that is named for pids.
     fn add_pids(&self, file: &mut PidFile, purpose: Purpose, thread: u32) {
-        let writer =
-            (self.actors.processes.get()).and_then(|all| all.identify(thread.cast_signed()));
+        let writer = self.processes.identify(thread.cast_signed());
         let is_kin = |process: &Identity| {
             (writer.iter()).any(|writer| {
                 [writer.pid, writer.parent].contains(&process.pid) || process.parent == writer.pid

@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 use foldhash::HashMap;
 use replica::salvage::Salvage;
 use replica::{NodeId, Seq, SpoolId, Unmade};
-use sys::thread::lock;
+use sys::thread::{Ranked, lock};
 
 use super::Files;
 use super::spool::{Spool, is_full};
+use crate::host::lock_order;
 use crate::shared::job::{Spec, Work};
 use crate::shared::saved::{self, Draft, Piece, Purpose, Saved, Shelf};
 use crate::shared::untold::NAMED_MAX;
@@ -39,7 +40,7 @@ pub(crate) struct Saver {
     /// Changes that the replica has given up, and that are not saved yet.
     unsaved: Mutex<Vec<Snapshot>>,
     /// What has been saved in case home does not come back. It is locked while any changes are saved.
-    provisional: Mutex<Option<Saved>>,
+    provisional: Ranked<Option<Saved>>,
     /// Whether the container has ended, and has tried to save all that home lacks.
     rest: Once,
     /// Whether all that home may lack is the work of fetches. That is not saved: their own saved changes stay until
@@ -104,7 +105,7 @@ impl Saver {
             commands: Mutex::default(),
             superseded: Mutex::default(),
             unsaved: Mutex::default(),
-            provisional: Mutex::default(),
+            provisional: Ranked::new(&lock_order::SAVING, None),
             rest: Once::new(),
             only_fetches: true.into(),
         }

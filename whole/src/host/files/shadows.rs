@@ -4,7 +4,6 @@ use foldhash::HashSet;
 use sys::thread::lock;
 
 use super::{Files, State};
-use crate::host::processes::Processes;
 use crate::shared::wire::{Identity, ToHome};
 
 #[derive(Default)]
@@ -41,18 +40,18 @@ impl Files {
         self.acknowledged.notify_all();
     }
 
-    /// Tells home of all `processes`, which gives each a shadow.
-    pub(crate) fn list_processes(&self, processes: &Processes) {
-        let listed = processes.list();
+    /// Tells home of all processes, which gives each a shadow.
+    pub(crate) fn list_processes(&self) {
+        let listed = self.processes.list();
         let mut state = lock(&self.state);
         (state.shadows.pids).extend(listed.iter().map(|process| process.pid));
         self.home.send(&ToHome::Processes(listed));
     }
 
-    /// Tells home which of the `processes` with shadows have ended.
-    pub(crate) fn report_exits(&self, processes: &Processes) {
+    /// Tells home which of the processes with shadows have ended.
+    pub(crate) fn report_exits(&self) {
         let mut gone = Vec::from_iter(lock(&self.state).shadows.pids.iter().copied());
-        gone.retain(|pid| !processes.has(*pid));
+        gone.retain(|pid| !self.processes.has(*pid));
         if !gone.is_empty() {
             // Under the lock, so that the messages about shadows keep their order.
             let mut state = lock(&self.state);

@@ -13,9 +13,9 @@ use std::time::{Duration, SystemTime};
 
 use replica::CHUNK_BYTES;
 
-use crate::host::container::mounts::locate;
 use crate::shared::by_proc;
 use crate::shared::entries::conflict_names;
+use crate::shared::locate;
 use crate::shared::untold::NAMED_MAX;
 use crate::shared::view::SHARED_MEMORY;
 

@@ -16,7 +16,7 @@ use replica::{Effect, NodeId, Place};
 use sys::thread::lock;
 
 use super::Files;
-use crate::host::fuse::kernel::Kernel;
+use crate::host::kernel::Kernel;
 use crate::shared::threads;
 
 /// The longest wait at a fence. The call that waits may hold the directory's lock itself.

@@ -15,8 +15,9 @@ use sys::seccomp::watch::{self, Row, When};
 use sys::thread::lock;
 
 use super::Files;
-use crate::host::calls::{Call, Verdict, error};
+use crate::host::calls::{Call, Verdict};
 use crate::shared::clock::timestamps;
+use crate::shared::error;
 
 pub(crate) const ROW: Row = (
     libc::SYS_inotify_add_watch,

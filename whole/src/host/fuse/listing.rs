@@ -2,7 +2,7 @@
 
 use replica::{Name, NodeId, Refusal, Replica, Stat};
 
-use super::points::Points;
+use crate::host::points::Points;
 
 /// The offsets 1 and 2 are those of `.` and `..`.
 const DOTS: u64 = 2;

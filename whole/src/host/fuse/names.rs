@@ -16,11 +16,11 @@ use replica::{Kind, NewMode, NodeId, Place, Refusal, Replica, Stat};
 use sys::process::Ids;
 use sys::thread::lock;
 
-use super::inodes::Inodes;
 use super::{FOREVER, Server, answer_empty, attributes, of_entry};
-use crate::host::container::mounts;
 use crate::host::files::watchers::Part;
 use crate::host::files::{Files, pid_files, stale};
+use crate::host::kernel::inodes::Inodes;
+use crate::host::points;
 use crate::shared::{clock, threads};
 
 /// The pid in a request of this process, which the container lacks.
@@ -165,25 +165,23 @@ impl Server {
         let (name, lasts) = self.without_alias(name);
         // An echo must not find the present file in the kernel's cache.
         let lasts = self.part(parent, name).map_or(lasts, |_| Duration::ZERO);
-        let shortcut = mounts::wanted_file(request.pid(), name);
+        let shortcut = points::wanted_file(request.pid(), name);
         let (dir, name) = (self.node(parent), name.to_owned());
         let (number, entry) = (request.request_id().0, self.entry(reply));
         let find = move |replica: &mut Replica| match shortcut {
             Some(id) => replica.refer(id).map(Some),
             None => replica.lookup(dir, name.as_bytes()),
         };
-        let (files, thread) = (Arc::clone(&self.files), request.pid());
+        let (files, fifos, thread) = (
+            Arc::clone(&self.files),
+            Arc::clone(&self.fifos),
+            request.pid(),
+        );
         self.files.serve(find, move |result| {
-            if let (
-                Ok(Some(Stat {
-                    kind: Kind::Fifo,
-                    node,
-                    ..
-                })),
-                Some(fifos),
-            ) = (result, files.fifos.get())
+            if let Ok(Some(found)) = &result
+                && found.kind == Kind::Fifo
             {
-                fifos.note_lookup(node, thread.cast_signed());
+                fifos.note_lookup(found.node, thread.cast_signed());
             }
             match result {
                 Ok(Some(found)) => entry.answer_lookup(&files, number, &found, lasts),

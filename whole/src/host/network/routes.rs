@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use socket2::Type;
 
 use super::sockets::Factory;
-use crate::host::calls::error;
+use crate::shared::error;
 use crate::shared::sockets::Addresses;
 
 /// Packets to other machines have this hop limit, by which a [filter](super::filters) knows them.

@@ -13,7 +13,8 @@ use socket2::{Domain, Protocol, Socket, Type};
 use sys::socket::set_integer_option;
 use sys::thread::lock;
 
-use crate::host::calls::{Call, error};
+use crate::host::calls::Call;
+use crate::shared::error;
 use crate::shared::local;
 use crate::shared::sockets::Kind;
 

@@ -13,7 +13,8 @@ use sys::thread::lock;
 
 use super::sockets::{inode, own_address};
 use super::{Network, filters, tcp};
-use crate::host::calls::{Call, Verdict, error};
+use crate::host::calls::{Call, Verdict};
+use crate::shared::error;
 use crate::shared::sockets::{Binding, Endpoint, Kind, Notice, Twin, abstract_address};
 use crate::shared::wire::Question;
 

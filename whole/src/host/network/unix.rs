@@ -15,8 +15,9 @@ use sys::thread::lock;
 use super::Network;
 use super::sockets::inode;
 use super::twins::{self, Bound};
-use crate::host::calls::{Call, Verdict, error};
+use crate::host::calls::{Call, Verdict};
 use crate::shared::by_proc;
+use crate::shared::error;
 use crate::shared::sockets::{Endpoint, Kind, Notice, Twin, abstract_address};
 use crate::shared::wire::{Question, StreamId};
 

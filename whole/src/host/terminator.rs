@@ -11,7 +11,6 @@ use sys::thread::lock;
 
 use super::container::init::HANG_UP;
 use super::files::Files;
-use super::processes::Processes;
 use crate::shared::{clock, threads};
 
 /// Time that jobs have after SIGHUP, as make needs it to remove its incomplete targets.
@@ -19,23 +18,21 @@ const HUNG_UP_WITHIN: Duration = Duration::from_secs(2);
 /// Time in which the kernel has sent SIGKILL to all processes of a container. They cannot end while a call waits for home.
 const KILLED_WITHIN: Duration = Duration::from_millis(200);
 
-pub(super) struct Keeper {
+pub(super) struct Terminator {
     files: Arc<Files>,
     /// A pidfd of the container's init.
     init: OwnedFd,
-    pub(super) processes: OnceLock<Arc<Processes>>,
     /// The files that jobs were writing when the container was killed, and the log's head then.
     killed: OnceLock<(Vec<NodeId>, Seq)>,
     dated_back: OnceLock<Vec<NodeId>>,
     hangup: Once,
 }
 
-impl Keeper {
-    pub(super) fn new(files: &Arc<Files>, init: OwnedFd) -> Keeper {
-        Keeper {
+impl Terminator {
+    pub(super) fn new(files: &Arc<Files>, init: OwnedFd) -> Terminator {
+        Terminator {
             files: Arc::clone(files),
             init,
-            processes: OnceLock::new(),
             killed: OnceLock::new(),
             dated_back: OnceLock::new(),
             hangup: Once::new(),
@@ -44,11 +41,7 @@ impl Keeper {
 
     /// Returns the unfinished files that the container's processes have open, or those of one process `group`.
     pub(super) fn being_written(&self, group: Option<i32>) -> Vec<NodeId> {
-        let open = self
-            .processes
-            .get()
-            .map(|all| all.open_files(group).written);
-        let open = open.unwrap_or_default();
+        let open = self.files.processes.open_files(group).written;
         lock(&self.files.state)
             .replica
             .cut_files(|id, ino, _| open.contains(&id.0) || open.contains(&ino))

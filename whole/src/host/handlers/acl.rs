@@ -9,10 +9,11 @@ use replica::{Effect, NodeId, acl};
 use rustix::fs::FileType;
 use sys::seccomp::watch::{Action, When};
 
-use super::{Call, Verdict, error};
+use crate::host::calls::{Call, Verdict};
 use crate::host::files::Files;
-use crate::host::fuse::kernel::Located;
+use crate::host::kernel::Located;
 use crate::shared::clock;
+use crate::shared::error;
 
 /// The longest value of an extended attribute, xattr(7).
 const VALUE_BYTES_MAX: u64 = 64 << 10;

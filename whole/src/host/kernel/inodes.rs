@@ -15,7 +15,8 @@ use fuser::{FileAttr, FileType, INodeNo, ReplyEntry};
 use replica::Stat;
 use sys::thread::lock;
 
-use super::FOREVER;
+/// The time for which the kernel keeps what only an invalidation outdates.
+pub(crate) const FOREVER: Duration = Duration::from_secs(1 << 30);
 
 /// `FUSE_NOTIFY_INVAL_INODE` of `linux/fuse.h`.
 const INVALIDATE_INODE: u32 = 2;
@@ -25,7 +26,7 @@ const HEADER_BYTES: usize = 16;
 const PAUSE: Duration = Duration::from_micros(200);
 const LOST_AFTER: Duration = Duration::from_secs(10);
 
-pub(super) struct Inodes {
+pub(crate) struct Inodes {
     /// A descriptor of `/dev/fuse`.
     channel: File,
     references: Mutex<HashMap<u64, u64>>,
@@ -33,7 +34,7 @@ pub(super) struct Inodes {
 
 /// What the kernel is to forget of an inode.
 #[derive(Clone, Copy)]
-pub(super) enum Outdated {
+pub(crate) enum Outdated {
     Attributes,
     /// The attributes, and the pages or the listing.
     Content,
@@ -46,7 +47,7 @@ impl AsFd for Inodes {
 }
 
 impl Inodes {
-    pub(super) fn new(channel: File) -> Inodes {
+    pub(crate) fn new(channel: File) -> Inodes {
         Inodes {
             channel,
             references: Mutex::default(),
@@ -54,12 +55,12 @@ impl Inodes {
     }
 
     /// Counts an entry that the kernel is about to get. Attributes that are read afterwards may last.
-    pub(super) fn refer(&self, inode: INodeNo) {
+    pub(crate) fn refer(&self, inode: INodeNo) {
         *lock(&self.references).entry(inode.0).or_default() += 1;
     }
 
     /// Records that the kernel has returned so many references.
-    pub(super) fn forget(&self, inode: INodeNo, count: u64) {
+    pub(crate) fn forget(&self, inode: INodeNo, count: u64) {
         let mut references = lock(&self.references);
         if let Some(left) = references.remove(&inode.0).filter(|own| *own > count) {
             references.insert(inode.0, left - count);
@@ -68,7 +69,7 @@ impl Inodes {
 
     /// Answers the `request` with this number with the entry of a regular file or a link, whose name holds for
     /// the time `lasts`. fuser would take the inode number in `attr` for the file's id.
-    pub(super) fn answer(
+    pub(crate) fn answer(
         &self,
         (request, reply): (u64, ReplyEntry),
         (stat, attr): (&Stat, &FileAttr),
@@ -96,7 +97,7 @@ impl Inodes {
     }
 
     /// Has the kernel forget what is `outdated` of an inode. It waits for calls that are under way.
-    pub(super) fn invalidate(&self, inode: INodeNo, outdated: Outdated) {
+    pub(crate) fn invalidate(&self, inode: INodeNo, outdated: Outdated) {
         let offset = match outdated {
             Outdated::Attributes => -1_i64,
             Outdated::Content => 0,

@@ -1,27 +1,19 @@
 //! The kernel's side of the container's files. Each of home's file systems gets a FUSE connection, and so a device
 //! number. All connections show the one replica.
 
+pub(super) mod inodes;
+
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
-use anyhow::Context;
 use fuser::INodeNo;
-use nix::poll::PollFlags;
 use replica::{Effect, NodeId};
 use rustix::fs::{AtFlags, FileType, StatxFlags};
-use sys::process::Ids;
 use sys::thread::lock;
 
-use super::Server;
-use super::inodes::{Inodes, Outdated};
-use crate::host::files::Files;
-use crate::shared::threads;
-
-/// Threads that serve a connection. Little but reads ahead reaches a read-only one, and there may be dozens.
-const THREADS_MIN: u32 = 2;
-const THREADS_MAX: u32 = 32;
+use inodes::{Inodes, Outdated};
 
 /// A FUSE file system that the init has mounted, and that nobody serves yet.
 pub(crate) struct Mounted {
@@ -45,7 +37,7 @@ pub(crate) struct Located {
 #[derive(Default)]
 pub(crate) struct Kernel(Mutex<Vec<Arc<Connection>>>);
 
-struct Connection {
+pub(super) struct Connection {
     root: NodeId,
     device: u64,
     notifier: fuser::Notifier,
@@ -55,53 +47,35 @@ struct Connection {
     is_used: AtomicBool,
 }
 
-/// Starts to serve a file system. The user has these `ids` in the container.
-pub(crate) fn connect(files: &Arc<Files>, mounted: Mounted, ids: Ids) -> anyhow::Result<()> {
-    let Mounted {
-        root,
-        is_read_only,
-        channel,
-        place,
-    } = mounted;
-    let mut config = fuser::Config::default();
-    let threads = if is_read_only {
-        THREADS_MIN
-    } else {
-        crate::host::cores().clamp(THREADS_MIN, THREADS_MAX)
-    };
-    config.n_threads = Some(threads as usize);
-    let inodes = Arc::new(Inodes::new(channel.try_clone()?.into()));
-    let server = Server::new(files, root, ids, &inodes);
-    // The kernel admits only the user. It names that user by the id in the container.
-    let session = fuser::Session::from_fd(server, channel, fuser::SessionACL::All, config)
-        .context("serve the container's files")?;
-    let found = rustix::fs::statx(
-        &place,
-        c"",
-        AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC,
-        StatxFlags::empty(),
-    )?;
-    let connection = Arc::new(Connection {
-        root,
-        device: rustix::fs::makedev(found.stx_dev_major, found.stx_dev_minor),
-        notifier: session.notifier(),
-        inodes: Arc::clone(&inodes),
-        place,
-        is_used: false.into(),
-    });
-    let own = Arc::downgrade(&connection);
-    lock(&files.kernel.0).push(connection);
-    Ok(threads::spawn("fuse", move || {
-        while threads::poll([Some((inodes.as_fd(), PollFlags::POLLIN))], None)[0].is_empty() {}
-        own.upgrade()
-            .inspect(|own| own.is_used.store(true, Relaxed));
-        _ = session
-            .run()
-            .inspect_err(|error| eprintln!("serve the container's files: {error}"));
-    })?)
+impl Connection {
+    pub(super) fn note_request(&self) {
+        self.is_used.store(true, Relaxed);
+    }
 }
 
 impl Kernel {
+    /// Adds the file system with this `root`, which is mounted at `place`.
+    pub(super) fn add(
+        &self,
+        root: NodeId,
+        place: OwnedFd,
+        notifier: fuser::Notifier,
+        inodes: &Arc<Inodes>,
+    ) -> io::Result<Weak<Connection>> {
+        let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
+        let found = rustix::fs::statx(&place, c"", flags, StatxFlags::empty())?;
+        let connection = Arc::new(Connection {
+            root,
+            device: rustix::fs::makedev(found.stx_dev_major, found.stx_dev_minor),
+            notifier,
+            inodes: Arc::clone(inodes),
+            place,
+            is_used: false.into(),
+        });
+        lock(&self.0).push(Arc::clone(&connection));
+        Ok(Arc::downgrade(&connection))
+    }
+
     /// Lets go of the file system with this `root`. It ends when no process uses it.
     pub(crate) fn disconnect(&self, root: NodeId) {
         let gone =

@@ -11,8 +11,8 @@ use protocol::{Kind, Sender};
 use replica::{Change, NodeId, Seq, Step};
 use sys::thread::lock;
 
-use super::{Files, State};
-use crate::host::Services;
+use super::files::{Files, State};
+use super::services::Services;
 use crate::shared::threads;
 use crate::shared::untold::NAMED_MAX;
 use crate::shared::wire::{self, Batch, Progress, ToHome};
@@ -119,7 +119,7 @@ impl Upload {
             self.files.home.send(&unsent);
         }
         self.services.opens.report_now_and_then();
-        self.files.report_exits(&self.services.processes);
+        self.files.report_exits();
         let waited = self.files.waits().0;
         let is_waiting = waited - std::mem::replace(&mut self.waited, waited) > TICK / 2;
         let progress = Progress {
@@ -152,9 +152,7 @@ impl Upload {
 
     /// Returns the inode numbers of the files that are open for writing. `None`: all of these `files` count as open.
     fn find_open(&mut self, files: &[(NodeId, u64)]) -> Option<HashSet<u64>> {
-        let Services {
-            processes, keeper, ..
-        } = &*self.services;
+        let (processes, terminator) = (&self.files.processes, &self.services.terminator);
         let has_writer = |ino| {
             self.writers
                 .get(&ino)
@@ -170,7 +168,7 @@ impl Upload {
         let open = processes.open_files(None);
         self.writers = open.writers;
         // A file that is closed because its writer is killed must not be finished.
-        (!keeper.is_killing() && !processes.are_dying()).then_some(open.written)
+        (!terminator.is_killing() && !processes.are_dying()).then_some(open.written)
     }
 
     /// Returns the entry that has been reached. Without a set of the `open` files all count as open.

@@ -6,9 +6,10 @@ use std::io;
 
 use sys::seccomp::watch::{Action, When};
 
-use super::{Call, Verdict, error};
+use crate::host::calls::{Call, Verdict};
 use crate::host::loan::Loan;
 use crate::shared::by_proc;
+use crate::shared::error;
 
 /// Returns the rows of the filter for a container with this `loan`.
 pub(super) fn rows(loan: &Loan) -> impl Iterator<Item = (i64, When, Action)> {

@@ -7,7 +7,8 @@ use std::path::Path;
 use sys::process::Ids;
 use sys::seccomp::watch::{Action, When};
 
-use super::{Call, Verdict, error};
+use crate::host::calls::{Call, Verdict};
+use crate::shared::error;
 
 /// Each call, and the index of its argument for the user. The group follows that.
 const CALLS: [(i64, u32); 4] = [

@@ -4,20 +4,22 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Condvar};
 use std::time::{Duration, Instant};
 
 use foldhash::{HashMap, HashSet};
 use replica::{Family, Level, Lock, NodeId};
 use rustix::fs::{FileType, FlockOperation};
 use sys::proc_text::{self, stat::Field, stat::Stat};
-use sys::thread::lock;
+use sys::thread::{Ranked, lock};
 
 use super::lock_calls::{self, Wanted};
-use super::{Call, Verdict, error};
+use crate::host::calls::{Call, Verdict};
 use crate::host::files::Files;
-use crate::host::fuse::kernel::Located;
+use crate::host::kernel::Located;
+use crate::host::lock_order;
 use crate::host::questions::Questions;
+use crate::shared::error;
 use crate::shared::record::{self, Record};
 use crate::shared::wire::{Question, ToHome};
 use crate::shared::{by_proc, threads};
@@ -37,7 +39,7 @@ type Key = (NodeId, Family);
 pub(crate) struct Locks {
     files: Arc<Files>,
     questions: Arc<Questions>,
-    table: Mutex<Table>,
+    table: Ranked<Table>,
     filled: Condvar,
 }
 
@@ -119,15 +121,16 @@ impl Locks {
         let locks = Arc::new(Locks {
             files: Arc::clone(files),
             questions: Arc::clone(questions),
-            table: Mutex::default(),
+            table: Ranked::new(&lock_order::TABLE, Table::default()),
             filled: Condvar::new(),
         });
         let own = Arc::clone(&locks);
         threads::spawn("locks", move || {
             loop {
-                drop(threads::wait(&own.filled, &own.table, |table| {
-                    !table.held.is_empty()
-                }));
+                drop(
+                    own.table
+                        .wait(&own.filled, None, |table| !table.held.is_empty()),
+                );
                 std::thread::sleep(SWEEP_EVERY);
                 own.sweep(|held| {
                     !std::mem::take(&mut held.was_used) || held.since.elapsed() > YIELD_AFTER

@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use replica::{Family, Level};
 use sys::seccomp::watch::{Action, Row, When};
 
-use super::Call;
+use crate::host::calls::Call;
 use crate::shared::record;
 
 /// The numbers of these calls on i386. The filter holds back no native call with one of them.

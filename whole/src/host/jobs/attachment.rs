@@ -11,8 +11,8 @@ use anyhow::{Context, bail, ensure};
 use nix::poll::PollFlags;
 use sys::thread::lock;
 
-use super::job::{DetachedJob, POLL_EVERY};
-use crate::host::Services;
+use crate::host::detached::job::{DetachedJob, POLL_EVERY};
+use crate::host::services::Services;
 use crate::shared::detached::UNFETCHED;
 use crate::shared::job::{Exit, Work};
 use crate::shared::life::{Answer, Changes, Event, Life};
@@ -27,7 +27,7 @@ const INPUT_IS_CUT: &str =
 const IN_TRANSIT: &str = "another fetch has the job's changes: mosexec waits for its end";
 
 /// Does the `work` of a job that has no process, and has these `streams`.
-pub(in crate::host) fn serve(
+pub(super) fn serve(
     (services, job): (&Services, &Arc<DetachedJob>),
     work: Work,
     streams: Vec<OwnedFd>,

@@ -5,8 +5,10 @@ use std::io;
 use sys::proc_text;
 use sys::seccomp::watch::{Action, Row, When};
 
-use super::{Call, Verdict, error};
-use crate::host::Services;
+use crate::host::calls::{Call, Verdict};
+use crate::host::processes::Processes;
+use crate::host::questions::Questions;
+use crate::shared::error;
 use crate::shared::wire::Question;
 
 pub(crate) const ROW: Row = (libc::SYS_kill, When::Is(1, 0), Action::Notify);
@@ -18,16 +20,18 @@ fn depth(thread: i32) -> usize {
 }
 
 /// Serves that call.
-pub(crate) fn serve(call: &Call<'_>, services: &Services) -> io::Result<Verdict> {
+pub(crate) fn serve(
+    call: &Call<'_>,
+    processes: &Processes,
+    questions: &Questions,
+) -> io::Result<Verdict> {
     let pid = call.argument(0) as i32;
     // A namespace that the job has made has no ids of home natively, either.
     let is_nested = || depth(call.thread()) > depth(std::process::id().cast_signed()) + 1;
-    if pid <= 0 || services.processes.has(pid) || is_nested() {
+    if pid <= 0 || processes.has(pid) || is_nested() {
         return Ok(Verdict::Proceed);
     }
-    let answer = services
-        .questions
-        .ask(Question::Lives(pid), |_, answer| answer);
+    let answer = questions.ask(Question::Lives(pid), |_, answer| answer);
     call.await_result(&answer, false)?
         .map(|_| Verdict::Done)
         .map_err(error)

@@ -15,6 +15,20 @@ const LAST: u64 = u64::MAX - 1;
 /// A name that begins so leads to the file which the point with the rest of the name hides. No listing has it.
 const ALIAS: &str = ".homenode-hidden-";
 
+/// A name that begins so leads the init to the file with the id that follows, in any directory.
+pub(crate) const SHORTCUT: &str = ".homenode-mount-";
+
+/// Returns the file that a lookup of `name` by the process `pid` is to find, if that is the init's shortcut.
+pub(crate) fn wanted_file(pid: u32, name: &OsStr) -> Option<NodeId> {
+    (pid == 1)
+        .then_some(name)?
+        .to_str()?
+        .strip_prefix(SHORTCUT)?
+        .parse()
+        .ok()
+        .map(NodeId)
+}
+
 /// Returns the path that leads to what home has at the `path` of a point.
 pub(crate) fn alias(path: &Path) -> PathBuf {
     let name = [ALIAS.as_ref(), path.file_name().unwrap_or_default()].join(OsStr::new(""));
