@@ -7,8 +7,9 @@ use replica::{Found, NodeId, Request, Update};
 use rustix::io::Errno;
 use sys::thread::lock;
 
-use super::mirror::{Mirror, listing};
-use super::{Deputy, libraries};
+use super::libraries;
+use super::mirror::{Mirror, serving::listing};
+use super::parts::Deputy;
 use crate::shared::timed::Timed;
 use crate::shared::wire::{Has, ToHost, Welcome};
 
@@ -37,7 +38,7 @@ pub(super) fn welcome(root: Found, cancels: bool) -> anyhow::Result<Welcome> {
 
 /// Whether a process could need home's files. That is so before the host hears of a job.
 pub(super) fn is_in_use(deputy: &Deputy) -> bool {
-    lock(&deputy.state).has_processes()
+    lock(&deputy.state).jobs.has_processes()
 }
 
 /// Lets `work` have the mirror in [turns](super::mirror::turns), and sends the updates that it has caused.
@@ -54,7 +55,7 @@ pub(super) fn answer(deputy: &Deputy, request: Request) -> Result<(), String> {
     if let Request::Check(top) = request {
         let tell = |(round, top)| deputy.host.send(&ToHost::Checked(round, top));
         deputy.with_mirror_then(|mirror| mirror.check(top), tell);
-        deputy.change(|state| state.awaited_checks += 1);
+        deputy.change(|state| state.link.awaited_checks += 1);
         return Ok(());
     }
     // The container's init looks its mount points up.

@@ -12,7 +12,9 @@ use node::probes::{Probe, SAMPLE_EVERY, Ways};
 use protocol::Closer;
 use protocol::contact::{Contact, Loss, News, Stake};
 
-use super::{Deputy, State, Way};
+use super::parts::Deputy;
+use super::state::State;
+use crate::shared::setup::Way;
 use crate::shared::threads;
 use crate::shared::wire::{StreamId, ToHost};
 
@@ -51,7 +53,7 @@ impl Pulse {
 
 /// Follows the contact by these `lanes`, until the host is lost.
 pub(super) fn follow(deputy: &Arc<Deputy>, lanes: &[Closer]) {
-    while deputy.wait(|state| !state.is_idle()).lost.is_none() {
+    while !deputy.wait(|state| !state.is_idle()).is_lost() {
         if let Some(loss) = follow_while_busy(deputy, lanes) {
             let why = match loss {
                 Loss::Timeout => "it no longer answers",
@@ -59,7 +61,7 @@ pub(super) fn follow(deputy: &Arc<Deputy>, lanes: &[Closer]) {
             };
             return deputy.lose(why.to_owned());
         }
-        deputy.change(|state| (state.silence, state.approval) = (None, None));
+        deputy.change(|state| (state.link.silence, state.link.approval) = (None, None));
     }
 }
 
@@ -78,7 +80,7 @@ fn follow_while_busy(deputy: &Deputy, lanes: &[Closer]) -> Option<Loss> {
         let runtime = {
             let state = sys::thread::lock(&deputy.state);
             reset_unanswered(&state);
-            (!state.is_idle() && state.lost.is_none()).then_some(state.runtime)?
+            (!state.is_idle() && !state.is_lost()).then_some(state.container.runtime)?
         };
         let ways = Ways {
             direct: lanes
@@ -93,17 +95,17 @@ fn follow_while_busy(deputy: &Deputy, lanes: &[Closer]) -> Option<Loss> {
         let mut sample = probe.sample(ways, (setup.route.way != Way::Embedded).then_some(runtime));
         sample.stake = Stake::Processes;
         if let Some(line) = probe.take_approval() {
-            deputy.change(|state| state.approval = Some(line));
+            deputy.change(|state| state.link.approval = Some(line));
         }
         match contact.observe(sample) {
             Some(News::Silent(wait)) => {
                 let since = Instant::now()
                     .checked_sub(sample.unheard)
                     .unwrap_or_else(Instant::now);
-                deputy.change(|state| state.silence = Some((since, wait)));
+                deputy.change(|state| state.link.silence = Some((since, wait)));
             }
             Some(News::Back(_)) => {
-                deputy.change(|state| (state.silence, state.approval) = (None, None))
+                deputy.change(|state| (state.link.silence, state.link.approval) = (None, None))
             }
             Some(News::Lost(loss)) => return Some(loss),
             None => {}
@@ -114,10 +116,10 @@ fn follow_while_busy(deputy: &Deputy, lanes: &[Closer]) -> Option<Loss> {
 /// Resets the connections to a job's ports that the host has not heard of in time, so that their peers can do without
 /// it.
 fn reset_unanswered(state: &State) {
-    for (id, stream) in &state.streams {
+    for (id, stream) in &state.streams.open {
         if matches!(id, StreamId::Incoming(_))
-            && state.heard < Some(stream.began)
-            && state.is_silent_since(stream.began)
+            && state.link.heard < Some(stream.began)
+            && state.link.is_silent_since(stream.began)
         {
             stream.abandon();
         }

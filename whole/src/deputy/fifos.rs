@@ -7,12 +7,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use foldhash::{HashMap, HashSet};
 use nix::poll::PollFlags;
 use replica::{NodeId, Seq};
 use sys::thread::lock;
 
-use super::{Deputy, State, network};
+use super::network;
+use super::parts::Deputy;
+use super::state::State;
 use crate::shared::job::Channel;
 use crate::shared::stream::peek;
 use crate::shared::wire::{StreamId, Ticket, ToHost};
@@ -22,25 +23,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// Most pipes that are held for their next reader.
 const HELD_MAX: usize = 1024;
 
-#[derive(Default)]
-pub(super) struct Fifos {
-    /// Those whose other end a job waits for.
-    awaited: HashSet<NodeId>,
-    /// The readers that stand for those of jobs, also between two writers.
-    held: HashMap<NodeId, File>,
-}
-
-impl Fifos {
-    /// Closes a pipe that jobs have closed. If another writer has come meanwhile, the pipe is held for the next reader,
-    /// for which that writer would have waited natively.
-    pub(super) fn leave(&mut self, node: NodeId) {
-        self.awaited.remove(&node);
-        if !self.held.get(&node).is_some_and(peek::has_writer) {
-            self.held.remove(&node);
-        }
-    }
-}
-
 /// Answers [`Question::OpenFifo`](crate::shared::wire::Question::OpenFifo).
 pub(super) fn open(
     deputy: &Arc<Deputy>,
@@ -48,16 +30,16 @@ pub(super) fn open(
     (node, reads): (NodeId, bool),
     after: Seq,
 ) {
-    if !network::reserve(deputy) {
+    if !lock(&deputy.state).streams.reserve() {
         return deputy
             .host
             .send(&ToHost::Answer(ticket, Err(libc::ENOBUFS)));
     }
-    lock(&deputy.state).fifos.awaited.insert(node);
+    lock(&deputy.state).streams.fifos.awaited.insert(node);
     let fail = move |deputy: &Deputy, error| {
         deputy.change(|state| {
-            state.connecting -= 1;
-            state.fifos.awaited.remove(&node);
+            state.streams.connecting -= 1;
+            state.streams.fifos.awaited.remove(&node);
         });
         deputy
             .host
@@ -73,13 +55,13 @@ pub(super) fn open(
 }
 
 fn await_peer(deputy: &Deputy, (node, reads): (NodeId, bool), after: Seq) -> io::Result<File> {
-    let is_left = |state: &State| state.lost.is_some() || !state.fifos.awaited.contains(&node);
+    let is_left = |state: &State| state.is_lost() || !state.streams.fifos.awaited.contains(&node);
     let held = {
-        let mut state = deputy.wait(|state| state.applied >= after || is_left(state));
+        let mut state = deputy.wait(|state| state.log.applied >= after || is_left(state));
         if is_left(&state) {
             return Err(rustix::io::Errno::CANCELED.into());
         }
-        state.fifos.held.remove(&node).filter(|_| reads)
+        state.streams.fifos.held.remove(&node).filter(|_| reads)
     };
     let place = deputy.with_mirror(|mirror| mirror.open_fifo(node))?;
     let open = || {
@@ -117,7 +99,7 @@ fn await_peer(deputy: &Deputy, (node, reads): (NodeId, bool), after: Seq) -> io:
 
 fn relay(deputy: &Arc<Deputy>, ticket: Ticket, (node, reads): (NodeId, bool), file: File) {
     let mut state = lock(&deputy.state);
-    let fifos = &mut state.fifos;
+    let fifos = &mut state.streams.fifos;
     fifos.awaited.remove(&node);
     let is_held = reads && fifos.held.len() < HELD_MAX;
     fifos.held.extend(
@@ -142,6 +124,6 @@ fn relay(deputy: &Arc<Deputy>, ticket: Ticket, (node, reads): (NodeId, bool), fi
     );
     if stream.is_some_and(|stream| reads && stream.await_cut_off()) {
         // The writer is to get its EPIPE.
-        lock(&deputy.state).fifos.held.remove(&node);
+        lock(&deputy.state).streams.fifos.held.remove(&node);
     }
 }

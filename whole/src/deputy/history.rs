@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use node::history::Histories;
 use sys::thread::lock;
 
-use super::Deputy;
 use super::answers::in_turns;
-use super::mirror::{Mirror, listing};
+use super::mirror::{Mirror, serving::listing};
+use super::parts::Deputy;
 use crate::shared::job::Spec;
 
 /// Most bytes for one command.
@@ -57,7 +57,7 @@ impl History {
 
     /// Sends those listings, unless the container has had this command before.
     pub(super) fn replay(&self, deputy: &Deputy) {
-        if lock(&deputy.state).histories.contains_key(&self.key) {
+        if lock(&deputy.histories).contains_key(&self.key) {
             return;
         }
         for some in self.read().chunks(AT_ONCE) {
@@ -72,7 +72,7 @@ impl History {
     pub(super) fn record(&self, deputy: &Deputy) {
         let mirror = lock(&deputy.mirror);
         let used = mirror.used_files();
-        let before = lock(&deputy.state).histories.insert(self.key, used);
+        let before = lock(&deputy.histories).insert(self.key, used);
         if before != Some(used) {
             let directories = mirror.used_directories();
             drop(mirror);

@@ -1,27 +1,30 @@
-//! One connection to the deputy: a question of mosctl, or the start of a job.
+//! The connections to the deputy. Each is a question of mosctl, or the start of a job.
 
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::net::UnixStream;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use nix::poll::PollFlags;
+use nix::sys::eventfd::EventFd;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
-use replica::Seq;
 use sys::thread::lock;
 
 use super::history::History;
-use super::running::{Running, Usage};
-use super::{Deputy, Job};
-use crate::deputy::mirror::Mirror;
+use super::mirror::Mirror;
+use super::parts::Deputy;
+use super::running::Running;
+use super::state::jobs::Job;
+use super::streams::HomeSide;
 use crate::shared::job::{Spec, Work};
 use crate::shared::requests::{Description, Reply, Request, Started, Use};
-use crate::shared::stream::{End, Side, Stream};
+use crate::shared::stream::{End, Stream};
 use crate::shared::view::{self, View};
-use crate::shared::wire::{Flow, JobId, StreamId, ToHost};
-use crate::shared::{clock, local};
+use crate::shared::wire::{JobId, StreamId, ToHost};
+use crate::shared::{clock, local, threads};
 
 /// How long a client may take to make its request.
 const REQUEST_WITHIN: Duration = Duration::from_secs(60);
@@ -29,42 +32,34 @@ const REQUEST_WITHIN: Duration = Duration::from_secs(60);
 const TRUSTED_FOR: Duration = Duration::from_secs(2);
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-pub(super) struct HomeSide {
-    pub(super) deputy: Arc<Deputy>,
-    /// Whether its bytes come from a process at home, which may have changed files.
-    pub(super) is_local: bool,
-}
-
-impl Side for HomeSide {
-    fn send(&self, id: StreamId, flow: Flow) {
-        let mut state = lock(&self.deputy.state);
-        state.note_flow(id, &flow, false);
-        // A detached job outlives this deputy, and must not take that for the end of its input.
-        let is_cut_off = state.record.is_some() && state.lost.is_some();
-        drop(state);
-        if !is_cut_off {
-            self.deputy.host.send(&ToHost::Stream(id, flow));
+/// Serves the user's connections until `stop` is readable.
+pub(super) fn accept(deputy: &Arc<Deputy>, listener: &UnixListener, stop: &EventFd) {
+    while threads::poll(
+        [listener.as_fd(), stop.as_fd()].map(|fd| Some((fd, PollFlags::POLLIN))),
+        None,
+    )[1]
+    .is_empty()
+    {
+        let Ok((socket, _)) = listener.accept() else {
+            // Descriptors are short.
+            std::thread::sleep(Duration::from_millis(20));
+            continue;
+        };
+        if crate::shared::requests::check_peer(&socket).is_ok() {
+            deputy.change(|state| state.container.clients += 1);
+            let serve = move |deputy: &Arc<Deputy>| {
+                let _ = serve_client(deputy, socket);
+                deputy.change(|state| state.container.clients -= 1);
+            };
+            let _ = deputy
+                .start("client", serve)
+                .inspect_err(|_| deputy.change(|state| state.container.clients -= 1));
         }
-    }
-
-    fn note_unpassed(&self) {
-        lock(&self.deputy.state).has_unpassed = true;
-    }
-
-    fn mark(&self) -> Seq {
-        if self.is_local {
-            self.deputy.with_mirror(Mirror::catch_up_fully);
-        }
-        0
-    }
-
-    fn await_mark(&self, mark: Seq) -> bool {
-        self.deputy.wait(|state| state.applied >= mark).applied >= mark
     }
 }
 
 /// Serves a connection. An error means that the client has gone, or that it is to try another container.
-pub(super) fn serve(deputy: &Arc<Deputy>, socket: UnixStream) -> io::Result<()> {
+fn serve_client(deputy: &Arc<Deputy>, socket: UnixStream) -> io::Result<()> {
     socket.set_read_timeout(Some(REQUEST_WITHIN))?;
     let mut is_doubted = false;
     loop {
@@ -74,16 +69,23 @@ pub(super) fn serve(deputy: &Arc<Deputy>, socket: UnixStream) -> io::Result<()> 
                 check_host(deputy, is_doubted)?;
                 let mut state = lock(&deputy.state);
                 let used = Use {
-                    jobs: state.working_jobs().count() as u32,
-                    cores: state.ready.as_ref().map_or(1, |ready| ready.cores),
+                    jobs: state.jobs.working().count() as u32,
+                    cores: state
+                        .container
+                        .ready
+                        .as_ref()
+                        .map_or(1, |ready| ready.cores),
                 };
-                let shared_memory = state.shared_memory.filter(|_| state.has_processes());
+                let shared_memory = state
+                    .container
+                    .shared_memory
+                    .filter(|_| state.jobs.has_processes());
                 drop(state);
                 local::send(&socket, &(View::own(shared_memory), used), &[])?
             }
             (Request::Describe, _) => return local::send(&socket, &describe(deputy), &[]),
             (Request::End, _) => {
-                deputy.change(|state| state.is_ending = true);
+                deputy.change(|state| state.container.is_ending = true);
                 drop(deputy.wait(|_| false));
                 return Ok(());
             }
@@ -107,17 +109,17 @@ fn check_host(deputy: &Deputy, is_doubted: bool) -> io::Result<()> {
     let state = lock(&deputy.state);
     let is_old = |since: Instant| since.elapsed() > TRUSTED_FOR;
     let (must_answer, answers) = (
-        is_doubted || state.idle_since.is_some_and(is_old),
-        state.listings,
+        is_doubted || state.container.idle_since.is_some_and(is_old),
+        state.container.listings,
     );
     drop(state);
     let mut is_silent = false;
     if must_answer {
         deputy.host.send(&ToHost::List);
         let state = deputy.wait_within(ANSWER_WITHIN, |state| {
-            state.listings > answers || state.silence.is_some()
+            state.container.listings > answers || state.link.silence.is_some()
         });
-        is_silent = state.listings == answers || state.silence.is_some();
+        is_silent = state.container.listings == answers || state.link.silence.is_some();
         let is_idle = state.is_idle();
         drop(state);
         if is_silent && is_idle {
@@ -134,13 +136,15 @@ fn describe(deputy: &Deputy) -> Description {
     Description {
         host: deputy.setup.host.clone(),
         deputy: std::process::id(),
-        jobs: state.jobs.len() as u32,
+        jobs: state.jobs.by_id.len() as u32,
         age_s: deputy.began.elapsed().as_secs(),
         ends_in_s: state.is_idle().then(|| {
             state
+                .container
                 .linger
                 .saturating_sub(
                     state
+                        .container
                         .idle_since
                         .map_or(Duration::ZERO, |since| since.elapsed()),
                 )
@@ -156,10 +160,10 @@ fn run(
     terms: (Option<Duration>, u32),
     files: Vec<OwnedFd>,
 ) -> io::Result<()> {
-    let before = Usage::of(deputy);
+    let before = deputy.usage();
     let (work, is_task) = (spec.work, spec.work == Work::Task);
     if work == Work::Keeper {
-        lock(&deputy.state).accounted = before;
+        *lock(&deputy.accounted) = before;
     }
     let history = (deputy.setup.confined.is_none() && !is_task)
         .then(|| History::of(&spec))
@@ -231,8 +235,8 @@ fn start(
         }
         // The host removes saved changes when home has confirmed them.
         let state = lock(&deputy.state);
-        let mut works = state.jobs.values().map(|job| job.work).chain([work]);
-        mirror.set_durable(state.record.is_some() || works.any(|work| work == Work::Fetch));
+        let mut works = state.jobs.by_id.values().map(|job| job.work).chain([work]);
+        mirror.set_durable(state.jobs.record.is_some() || works.any(|work| work == Work::Fetch));
         drop(state);
         mirror.add_project(&directory, umask);
         shared_memory
@@ -240,7 +244,7 @@ fn start(
             .for_each(|directory| mirror.set_shared_memory(directory.into()));
         mirror.validate(
             &directory,
-            work.is_about_saved() || lock(&deputy.state).jobs.is_empty(),
+            work.is_about_saved() || lock(&deputy.state).jobs.by_id.is_empty(),
         );
         likely
             .iter()
@@ -251,22 +255,23 @@ fn start(
     // Under the mirror's lock, so that the host gets jobs in the order of their ids.
     deputy.with_mirror_then(validate, |()| {
         let mut state = lock(&deputy.state);
-        let has_room = state.working_jobs().count() <= jobs_max as usize;
+        let has_room = state.jobs.working().count() <= jobs_max as usize;
         let Some(ready) = state
+            .container
             .ready
             .clone()
             .filter(|_| state.takes_jobs() && has_room)
         else {
             return Ok(None);
         };
-        let id = state.last_job + 1;
+        let id = state.jobs.last + 1;
         local::send(
             client,
             &Reply::Started(Started {
-                earlier_jobs: state.last_job,
-                problems: state.untold.clone(),
-                saved: state.saved.clone(),
-                made: std::mem::take(&mut state.made),
+                earlier_jobs: state.jobs.last,
+                problems: state.jobs.untold.clone(),
+                saved: state.log.saved.clone(),
+                made: std::mem::take(&mut state.container.made),
                 ..ready
             }),
             &[deputy.journal.as_fd()],
@@ -289,13 +294,13 @@ fn start(
             .zip(files)
             .map(relay)
             .collect::<io::Result<Vec<_>>>()?;
-        state.streams.retain(|_, stream| !stream.has_ended());
-        state.streams.extend(
+        state.streams.forget_ended();
+        state.streams.open.extend(
             (0..)
                 .map(|index| StreamId::Inherited(id, index))
                 .zip(streams.iter().cloned()),
         );
-        state.jobs.insert(
+        state.jobs.by_id.insert(
             id,
             Job::new(
                 work,
@@ -303,13 +308,13 @@ fn start(
             ),
         );
         if work != Work::Task {
-            state.untold.clear();
+            state.jobs.untold.clear();
         }
         if !matches!(work, Work::Task | Work::Keeper) {
-            state.last_command = id;
+            state.jobs.last_command = id;
         }
-        state.linger = linger.unwrap_or(state.linger);
-        (state.last_job, state.shared_memory) = (id, device);
+        state.container.linger = linger.unwrap_or(state.container.linger);
+        (state.jobs.last, state.container.shared_memory) = (id, device);
         deputy.host.send(&ToHost::Start {
             job: id,
             spec,

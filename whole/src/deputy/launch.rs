@@ -21,8 +21,8 @@ use protocol::messages::supervisor_setup::{Borrowed, ByDaemon, Detached, Runtime
 use protocol::transport::key_bytes::{random_bytes, to_hex};
 use protocol::{Closer, Kind, Lane, LaneError, LastingLanes, Receiver, Secret, Sender};
 
-use super::{Setup, Way};
 use crate::shared::runtimes::{self, GREETINGS, Starting};
+use crate::shared::setup::{Setup, Way};
 use crate::shared::{threads, wire};
 
 /// How long a runtime on this machine may take to save its changes.

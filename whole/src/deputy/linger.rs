@@ -5,10 +5,9 @@ use std::time::{Duration, Instant};
 use protocol::contact::REPORTED_AFTER;
 use sys::thread::lock;
 
-use super::Deputy;
+use super::parts::Deputy;
 use super::state::State;
-use crate::shared::stream::{self};
-use crate::shared::threads;
+use crate::shared::stream;
 use crate::shared::wire::ToHost;
 
 /// How long a host may take to end an idle container. It copies what jobs have written into its cache.
@@ -25,31 +24,35 @@ impl Deputy {
     /// Returns when the container has been idle for long enough, is told to end, or is lost. No job starts afterwards.
     pub(super) fn linger(&self) {
         loop {
-            let mut state = self.wait(|state| state.is_idle() || state.is_ending);
-            let (last_job, linger) = (state.last_job, state.linger);
-            state.idle_since = Some(Instant::now());
-            state.streams.retain(|_, stream| !stream.has_ended());
+            let mut state = self.wait(|state| state.is_idle() || state.container.is_ending);
+            let (last_job, linger) = (state.jobs.last, state.container.linger);
+            state.container.idle_since = Some(Instant::now());
+            state.streams.forget_ended();
             drop(state);
             lock(&self.mirror).close_files();
-            let is_over =
-                |state: &State| state.last_job != last_job || state.is_ending || state.is_closing;
+            let is_over = |state: &State| {
+                state.jobs.last != last_job
+                    || state.container.is_ending
+                    || state.container.is_closing
+            };
             let mut state = self.wait_within(linger, is_over);
             let since = Instant::now();
             while state
                 .streams
+                .open
                 .values()
                 .any(|stream| stream.queued_bytes() > 0)
                 && since.elapsed() < LAST_BYTES_AWAITED
                 && !is_over(&state)
-                && state.lost.is_none()
+                && !state.is_lost()
             {
                 drop(state);
                 state = self.wait_within(LOOK_EVERY, is_over);
             }
-            state.idle_since = None;
-            if state.last_job == last_job || state.is_ending || state.lost.is_some() {
+            state.container.idle_since = None;
+            if state.jobs.last == last_job || state.container.is_ending || state.is_lost() {
                 // A loss is no end on purpose: tasks start again after it.
-                state.is_ending |= state.lost.is_none();
+                state.container.is_ending |= !state.is_lost();
                 return;
             }
         }
@@ -60,25 +63,28 @@ impl Deputy {
         let told = Instant::now();
         let state = lock(&self.state);
         // A detached job outlives this deputy.
-        let goes_on = state.record.is_some() && state.has_processes();
+        let goes_on = state.jobs.record.is_some() && state.jobs.has_processes();
         drop(state);
         if !goes_on {
             self.host.send(&ToHost::Ping);
             self.host.send(&ToHost::End);
         }
-        drop(self.wait_within(REPORTED_AFTER, |state| state.silence.is_some()));
+        drop(self.wait_within(REPORTED_AFTER, |state| state.link.silence.is_some()));
         let mut applied = None;
         let mut has_progress = |state: &State| {
-            state.lost.is_none()
-                && !state.is_silent_since(told)
-                && applied.replace(state.applied) != Some(state.applied)
+            !state.is_lost()
+                && !state.link.is_silent_since(told)
+                && applied.replace(state.log.applied) != Some(state.log.applied)
         };
-        while has_progress(&self.wait_within(END_WITHIN, |state| state.is_silent_since(told))) {}
+        while has_progress(&self.wait_within(END_WITHIN, |state| state.link.is_silent_since(told)))
+        {
+        }
         self.lose("it does not end its container".to_owned());
-        drop(threads::wait(&self.changed, &self.state, |state| {
-            state.clients == 0
-        }));
-        let streams = Vec::from_iter(lock(&self.state).streams.values().cloned());
+        drop(
+            self.state
+                .wait(&self.changed, None, |state| state.container.clients == 0),
+        );
+        let streams = lock(&self.state).streams.all();
         stream::await_last_bytes(&streams, LAST_BYTES_WITHIN);
         // A batch that is being applied leaves no file that looks finished.
         std::mem::forget((lock(&self.batch), lock(&self.mirror)));

@@ -7,10 +7,11 @@ use protocol::{LaneError, Receiver, Sender};
 use replica::{ANYBODY, Change};
 use sys::thread::lock;
 
-use super::Deputy;
 use super::answers::{QUEUED_BYTES_MAX, in_turns};
 use super::mirror::turns::Turns;
-use super::mirror::{Mirror, log};
+use super::mirror::{Mirror, applying::log};
+use super::network::traffic;
+use super::parts::Deputy;
 use crate::shared::wire::{self, Batch, ToHost};
 
 /// How long the control lane is read after the log's lane has closed. The ends of jobs and their last output may still
@@ -50,12 +51,13 @@ pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, 
         } in batches
         {
             let mut state = lock(&deputy.state);
-            if state.has_restarts {
+            if state.jobs.has_restarts {
                 return;
             }
             for id in actors {
                 state
                     .jobs
+                    .by_id
                     .entry(id)
                     .and_modify(|job| job.has_arrived = true);
             }
@@ -63,10 +65,11 @@ pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, 
                 if let Change::By(authors) = change
                     && authors
                         .iter()
-                        .any(|job| *job == ANYBODY || *job > state.last_job)
+                        .any(|job| *job == ANYBODY || *job > state.jobs.last)
                 {
                     *authors = state
-                        .unfinished_jobs()
+                        .jobs
+                        .unfinished()
                         .into_iter()
                         .chain([ANYBODY])
                         .collect();
@@ -95,14 +98,14 @@ pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, 
             });
             drop(batch);
             if let Some(why) = broken {
-                lock(&deputy.state).blame(&problems);
+                lock(&deputy.state).jobs.blame(&problems);
                 return deputy.lose(why);
             }
-            deputy.twins.advance(deputy, reached);
+            traffic::advance(deputy, reached);
             deputy.shadows.advance(reached);
             deputy.change(|state| {
-                state.applied = state.applied.max(reached);
-                state.blame(&problems);
+                state.log.applied = state.log.applied.max(reached);
+                state.jobs.blame(&problems);
             });
             // Only now, because the container may end at once.
             deputy.host.send(&ToHost::Acknowledged(reached));

@@ -7,18 +7,17 @@ use confine::hints::Denial;
 use protocol::Receiver;
 use sys::thread::lock;
 
-use super::{Deputy, Job, answers, fifos, network};
-use crate::deputy::mirror::Mirror;
+use super::mirror::Mirror;
+use super::parts::Deputy;
+use super::state::jobs::Job;
+use super::{answers, fifos, network};
 use crate::shared::requests::Started;
-use crate::shared::sockets::Endpoint;
+
+use crate::shared::clock;
 use crate::shared::wire::{self, Flow, Question, StreamId, Ticket, ToHome, ToHost};
-use crate::shared::{clock, stream};
 
 /// Most bytes that wait for the link before the host is listened to again.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
-/// Most bytes that all streams together have not passed on, and the bytes of theirs after which that is checked.
-const UNWRITTEN_BYTES_MAX: usize = 1 << 30;
-const CHECK_EVERY_BYTES: usize = 16 << 20;
 
 impl Deputy {
     /// Serves the control lane. Returns why it has ended.
@@ -30,7 +29,7 @@ impl Deputy {
             }
             self.host.drain_to(QUEUED_BYTES_MAX);
             let heard = wire::receive(&mut receiver).map_err(|error| error.to_string());
-            lock(&self.state).heard = Some(Instant::now());
+            lock(&self.state).link.heard = Some(Instant::now());
             if let Err(why) = heard.and_then(|messages| {
                 messages
                     .into_iter()
@@ -46,12 +45,12 @@ impl Deputy {
             ToHome::Request(_)
             | ToHome::Fetch {
                 is_awaited: true, ..
-            } => lock(&self.state).round_trips += 1,
+            } => lock(&self.state).link.round_trips += 1,
             ToHome::Ask(
                 _,
                 Question::Connect { .. } | Question::OpenFifo { .. } | Question::Bind(..),
             )
-            | ToHome::Network(_) => lock(&self.state).note_arrival(),
+            | ToHome::Network(_) => lock(&self.state).jobs.note_arrival(),
             _ => {}
         }
         match message {
@@ -69,13 +68,13 @@ impl Deputy {
                 let exceeds_home =
                     features(&processor).0 & !features(&sys::processor::features()).0 != 0;
                 self.change(|state| {
-                    state.runtime = pid;
-                    state.ready = Some(Started {
+                    state.container.runtime = pid;
+                    state.container.ready = Some(Started {
                         host: self.setup.host.clone(),
                         how_to_fetch: self.setup.how_to_fetch(),
                         cores,
                         exceeds_home,
-                        ends_at_logout: state.ends_at_logout,
+                        ends_at_logout: state.container.ends_at_logout,
                         ..Started::default()
                     })
                 });
@@ -91,21 +90,23 @@ impl Deputy {
             ToHome::Open(open) => self.with_mirror(|mirror| mirror.hold(&open)),
             ToHome::Stream(id, flow) => self.pass_on(id, flow)?,
             ToHome::Ask(ticket, question) => self.answer(ticket, question),
-            ToHome::Network(notice) => self.twins.hear(self, notice),
+            ToHome::Network(notice) => network::traffic::hear(self, notice),
             ToHome::Ended(id, ending) => self.change(|state| {
                 _ = state
                     .jobs
+                    .by_id
                     .get_mut(&id)
                     .map(|job| job.ending.get_or_insert(ending))
             }),
-            ToHome::Idle { jobs, after } => self.change(|state| state.idle = (jobs, after)),
-            ToHome::Closing => self.change(|state| state.is_closing = true),
-            ToHome::Drained => self.change(|state| state.has_ended = true),
-            ToHome::Progress(progress) => lock(&self.state).progress = progress,
+            ToHome::Idle { jobs, after } => self.change(|state| state.jobs.idle = (jobs, after)),
+            ToHome::Closing => self.change(|state| state.container.is_closing = true),
+            ToHome::Drained => self.change(|state| state.container.has_ended = true),
+            ToHome::Progress(progress) => lock(&self.state).container.progress = progress,
             ToHome::Processes(processes) => {
                 (processes.iter()).for_each(|it| _ = self.shadows.cast((it.pid, it.began), None));
                 self.change(|state| {
-                    (state.processes, state.listings) = (processes, state.listings + 1)
+                    (state.container.processes, state.container.listings) =
+                        (processes, state.container.listings + 1)
                 })
             }
             ToHome::Shadow(processes) => {
@@ -114,12 +115,12 @@ impl Deputy {
                 self.host.send(&ToHost::Shadows(ids.collect()))
             }
             ToHome::Exited(pids, after) => {
-                let applied = lock(&self.state).applied;
+                let applied = lock(&self.state).log.applied;
                 self.shadows.note_exits(&pids, after, applied)
             }
             ToHome::Unsent(mut named, count) => {
                 named.truncate(crate::shared::untold::NAMED_MAX);
-                lock(&self.state).unsent = (named, count);
+                lock(&self.state).log.unsent = (named, count);
             }
             ToHome::Saved {
                 mut summaries,
@@ -134,30 +135,30 @@ impl Deputy {
                 };
                 // Finished jobs wait for this message, and a fetch saves, too.
                 let is_saving = |job: &Job| job.is_finished || job.work.is_about_saved();
-                let jobs = state.jobs.iter().filter(|(_, job)| is_saving(job));
-                state.blame(&[(
+                let jobs = state.jobs.by_id.iter().filter(|(_, job)| is_saving(job));
+                state.jobs.blame(&[(
                     jobs.map(|(id, _)| *id).collect(),
                     Vec::from_iter(failure.map(line)),
                 )]);
                 summaries.truncate(crate::shared::untold::NAMED_MAX);
-                (state.saved, state.savings) = (summaries, state.savings + 1);
+                (state.log.saved, state.log.savings) = (summaries, state.log.savings + 1);
             }),
             ToHome::Problems(lines) => {
                 let lines = Vec::from_iter(lines.iter().map(|line| format!("{line:.1000}")));
-                self.change(|state| state.add_problems(&lines));
+                self.change(|state| state.jobs.add_problems(&lines));
             }
             ToHome::Denied(id) => {
                 let mut mirror = lock(&self.mirror);
                 let path = mirror.path(id);
                 mirror.note_denial(Denial::Write(path));
             }
-            ToHome::LeaveFifo(node) => self.change(|state| state.fifos.leave(node)),
-            ToHome::Unpassed => lock(&self.state).has_unpassed = true,
-            ToHome::Made(paths) => lock(&self.state).made = paths,
-            ToHome::CacheIsFull => lock(&self.state).has_full_cache = true,
+            ToHome::LeaveFifo(node) => self.change(|state| state.streams.fifos.leave(node)),
+            ToHome::Unpassed => lock(&self.state).streams.has_unpassed = true,
+            ToHome::Made(paths) => lock(&self.state).container.made = paths,
+            ToHome::CacheIsFull => lock(&self.state).container.has_full_cache = true,
             ToHome::Handover(_) => return Err("it has handed a job over unasked".to_owned()),
             ToHome::Finished(status) => {
-                (lock(&self.state).record.iter()).for_each(|record| record.note_status(status))
+                (lock(&self.state).jobs.record.iter()).for_each(|record| record.note_status(status))
             }
             ToHome::Pong => {}
             ToHome::Ping => self.host.send(&ToHost::Pong),
@@ -167,36 +168,16 @@ impl Deputy {
 
     fn pass_on(&self, id: StreamId, flow: Flow) -> Result<(), String> {
         let mut state = lock(&self.state);
-        state.note_flow(id, &flow, true);
-        if let Flow::Data { bytes, .. } = &flow {
-            state.unchecked_bytes += bytes.len() + stream::STEP_BYTES;
+        state.jobs.note_flow(id, &flow, true);
+        if !state.streams.admit(&flow) {
+            return Err("it has sent 1 GiB that nobody here reads".to_owned());
         }
-        if state.unchecked_bytes > CHECK_EVERY_BYTES {
-            state.unchecked_bytes = 0;
-            let streams = state.streams.values();
-            if streams.map(|stream| stream.queued_bytes()).sum::<usize>() > UNWRITTEN_BYTES_MAX {
-                return Err("it has sent 1 GiB that nobody here reads".to_owned());
-            }
-        }
-        let stream = state.streams.get(&id.carrier()).cloned();
+        let stream = state.streams.open.get(&id.carrier()).cloned();
         drop(state);
         match stream.is_some_and(|stream| !stream.receive(id, flow)) {
             true => Err("it has sent more output than it may".to_owned()),
             false => Ok(()),
         }
-    }
-
-    /// Whether the container's sockets may reach this address, or have a twin there.
-    pub(super) fn may_use(&self, address: &Endpoint) -> bool {
-        self.setup
-            .confined
-            .as_ref()
-            .is_none_or(|confined| match address {
-                Endpoint::Internet(_) => confined.net,
-                Endpoint::Abstract(_) => false,
-                // The mirror decides.
-                Endpoint::File(_) => true,
-            })
     }
 
     fn answer(self: &Arc<Self>, ticket: Ticket, question: Question) {
@@ -210,7 +191,7 @@ impl Deputy {
                 .with_mirror(|mirror| mirror.test_lock(node, wanted))
                 .map_err(Into::into),
             Question::LockOutput(id, level) => {
-                let stream = lock(&self.state).streams.get(&id).cloned();
+                let stream = lock(&self.state).streams.open.get(&id).cloned();
                 let stream = stream.ok_or(rustix::io::Errno::BADF.into());
                 let locked = stream.and_then(|stream| stream.lock(level));
                 // The last holder's changes come before the answer.

@@ -2,34 +2,11 @@
 //!
 //! Every path is made of checked names and opened without following links, so a replica reaches only what it has been shown.
 
-mod access;
-mod adoption;
-mod attempts;
-mod attributes;
-mod audits;
-mod compare;
-mod conflicts;
-mod content;
-mod create;
-mod durability;
-mod events;
-mod failures;
-pub(crate) mod listing;
-mod locate;
-mod locks;
-pub(crate) mod log;
-mod mounts;
-mod names;
-mod reads;
-mod scans;
-mod sockets;
-mod ssh;
-mod status;
+pub(crate) mod applying;
+mod record;
+pub(crate) mod serving;
+mod tracking;
 pub(crate) mod turns;
-mod unfinished;
-mod versions;
-mod watch;
-mod writes;
 
 use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
@@ -44,12 +21,15 @@ use replica::{Found, Kind, Name, NodeId, Place, Rules, Update};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::{Errno, Result};
 
-use crate::shared::by_proc;
 use crate::shared::journal::Journal;
 use crate::shared::view::OWN_DIRECTORIES;
-pub(crate) use failures::Authors;
-pub(crate) use reads::Fetched;
-use status::{Identity, Rights, Stamp, Status};
+pub(crate) use applying::failures::Authors;
+use applying::{conflicts, failures, log, unfinished};
+use record::status::{Identity, Rights, Stamp, Status};
+use record::{mounts, ssh};
+pub(crate) use serving::reads::Fetched;
+use serving::{content, listing, locks};
+use tracking::{audits, events, versions, watch};
 
 /// Most directories above a file.
 const DEPTH_MAX: usize = 4096;

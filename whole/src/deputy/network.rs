@@ -1,6 +1,6 @@
 //! Home's sockets for a container: its connections, and the [twins](crate::shared::sockets) of its own sockets.
 
-mod twins;
+pub(super) mod traffic;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -11,19 +11,16 @@ use confine::hints::Denial;
 use socket2::{Domain, SockAddr, Socket};
 use sys::thread::lock;
 
-use super::Deputy;
-use super::jobs::HomeSide;
+use super::parts::Deputy;
 use super::servers::Server;
+use super::streams::HomeSide;
 use crate::shared::by_proc;
 use crate::shared::interfaces;
 use crate::shared::job::Channel;
 use crate::shared::sockets::{Addresses, Endpoint, Kind, News, Twin, abstract_address};
 use crate::shared::stream::{self, End, Stream};
 use crate::shared::wire::{StreamId, Ticket, ToHost};
-pub(super) use twins::{Twins, serve};
 
-/// Most connections of one container, those that are being made included.
-const CONNECTIONS_MAX: usize = 4096;
 /// Most addresses that a container gets.
 const ADDRESSES_MAX: usize = 256;
 /// Addresses that are reserved for documentation, so the default routes lead to them. Nothing is sent there.
@@ -74,28 +71,20 @@ pub(super) fn announce_addresses(deputy: &Deputy) {
             all.push(address);
         }
     }
-    lock(&deputy.state).addresses = Addresses(all.clone());
+    lock(&deputy.state).streams.addresses = Addresses(all.clone());
     deputy
         .host
         .send(&ToHost::Network(News::Addresses(Addresses(all))));
 }
 
-/// Counts a connection that is being made, unless there are too many.
-pub(super) fn reserve(deputy: &Deputy) -> bool {
-    let mut state = lock(&deputy.state);
-    state.streams.retain(|_, stream| !stream.has_ended());
-    let has_room = state.streams.len() + state.connecting < CONNECTIONS_MAX;
-    state.connecting += usize::from(has_room);
-    has_room
-}
-
-/// Begins to relay a [reserved](reserve) connection, and sends the message by which the host learns of it.
+/// Begins to relay a reserved connection, and sends the message by which the host learns of it.
 fn relay(deputy: &Arc<Deputy>, id: StreamId, socket: Socket, message: &ToHost) {
     let peer = socket.peer_addr().ok().and_then(|peer| peer.as_socket());
     // The job's socket has decided when to send. A Unix socket lacks the option.
     let _ = socket.set_tcp_nodelay(true);
     let is_local = peer.is_none_or(|peer| {
         lock(&deputy.state)
+            .streams
             .addresses
             .is_local(peer.ip().to_canonical())
     });
@@ -121,10 +110,10 @@ pub(super) fn start(
         is_local,
     });
     let mut state = lock(&deputy.state);
-    state.connecting -= 1;
+    state.streams.connecting -= 1;
     // Under the lock, so that the stream exists when the host's first step comes.
     deputy.host.send(message);
-    if state.lost.is_some() || state.streams.contains_key(&id) {
+    if state.is_lost() || state.streams.open.contains_key(&id) {
         return None;
     }
     let stream = Stream::start(
@@ -134,7 +123,7 @@ pub(super) fn start(
         Arc::clone(&side) as _,
     );
     let stream = stream.inspect_err(|_| stream::refuse(&*side, id)).ok()?;
-    state.streams.insert(id, Arc::clone(&stream));
+    state.streams.open.insert(id, Arc::clone(&stream));
     Some(stream)
 }
 
@@ -148,17 +137,19 @@ pub(super) fn connect(
 ) {
     let refuse =
         move |deputy: &Deputy, errno| deputy.host.send(&ToHost::Answer(ticket, Err(errno)));
-    if kind == Kind::Datagram && matches!(to, Endpoint::Internet(_)) || !reserve(deputy) {
+    if kind == Kind::Datagram && matches!(to, Endpoint::Internet(_))
+        || !lock(&deputy.state).streams.reserve()
+    {
         return refuse(deputy, libc::ENOBUFS);
     }
     let fail = move |deputy: &Deputy, error| {
-        lock(&deputy.state).connecting -= 1;
+        lock(&deputy.state).streams.connecting -= 1;
         refuse(deputy, errno(error));
     };
     let bound = twin.and_then(|twin| deputy.twins.take(twin));
     let work = move |deputy: &Arc<Deputy>| match dial(deputy, kind, &to, bound) {
         Ok(socket) => {
-            let server = Server::of(&socket, &lock(&deputy.state).addresses);
+            let server = Server::of(&socket, &lock(&deputy.state).streams.addresses);
             relay(
                 deputy,
                 StreamId::Outgoing(ticket),

@@ -4,16 +4,18 @@ use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nix::poll::PollFlags;
 use nix::time::ClockId;
 use node::api::daemon;
 use node::api::job::shown;
-use sys::thread::lock;
+use sys::thread::{RankedGuard, lock};
 
-use super::{Deputy, Job, State};
+use super::parts::{Deputy, Usage};
+use super::state::State;
+use super::state::jobs::Job;
 use crate::shared::job::Work;
 use crate::shared::requests::{Outcome, Reply};
 use crate::shared::stream::Stream;
@@ -41,28 +43,6 @@ const UNPASSED: &str = "a message between the job and a process on this machine 
     terminals, connections, and files that are open in one direction can cross; run both programs on one side";
 /// How long the end of a job waits for the daemon of its login, which may be stopped.
 const WORDS_WITHIN: Duration = Duration::from_secs(2);
-/// What the deputy has used since its start.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Usage {
-    round_trips: u64,
-    sent_bytes: u64,
-    received_bytes: u64,
-    cpu: Duration,
-    locked: Duration,
-}
-
-impl Usage {
-    pub(super) fn of(deputy: &Deputy) -> Usage {
-        let round_trips = lock(&deputy.state).round_trips;
-        Usage {
-            round_trips,
-            sent_bytes: deputy.traffic.sent_bytes(),
-            received_bytes: deputy.traffic.received_bytes(),
-            cpu: sys::process::cpu_time(std::process::id().cast_signed()),
-            locked: deputy.mirror.held(),
-        }
-    }
-}
 
 impl<'a> Running<'a> {
     pub(super) fn new(
@@ -92,15 +72,16 @@ impl<'a> Running<'a> {
 
     /// Waits until the state `is_ready`, and shows the client meanwhile what takes time. `None`: the host is lost, or the client gives
     /// it up.
-    fn wait(&mut self, is_ready: impl Fn(&State) -> bool) -> Option<MutexGuard<'a, State>> {
+    fn wait(&mut self, is_ready: impl Fn(&State) -> bool) -> Option<RankedGuard<'a, State>> {
         let (deputy, mut shown) = (self.deputy, Progress::default());
         loop {
             let mut state = deputy.wait_within(PROGRESS_EVERY, &is_ready);
-            if is_ready(&state) || state.lost.is_some() {
+            if is_ready(&state) || state.is_lost() {
                 return is_ready(&state).then_some(state);
             }
-            let (progress, silence) = (state.progress, state.silence);
-            let (approval, is_expendable) = (state.approval.clone(), state.is_expendable());
+            let (progress, silence) = (state.container.progress, state.link.silence);
+            let (approval, is_expendable) =
+                (state.link.approval.clone(), state.jobs.is_expendable());
             drop(state);
             self.tell_arrival(|job| job.has_arrived);
             self.tell_closing();
@@ -119,7 +100,7 @@ impl<'a> Running<'a> {
                 (false, Some((since, wait))) => self.tell(&Reply::Silent(since.elapsed(), wait)),
                 (true, Some(_)) if self.is_given_up() => {
                     // That frees the job's locks at home.
-                    let is_last = lock(&deputy.state).finish(self.id).is_empty();
+                    let is_last = lock(&deputy.state).jobs.finish(self.id).is_empty();
                     is_last.then(|| {
                         deputy.lose("it was silent when mosexec was told to end".to_owned())
                     });
@@ -145,8 +126,8 @@ impl<'a> Running<'a> {
             return;
         }
         let mut state = lock(&self.deputy.state);
-        let is_bound = self.knows_arrival || state.jobs.get(&self.id).is_none_or(has_arrived);
-        state.has_restarts |= self.work == Work::Task && !is_bound && state.lost.is_some();
+        let is_bound = self.knows_arrival || state.jobs.by_id.get(&self.id).is_none_or(has_arrived);
+        state.jobs.has_restarts |= self.work == Work::Task && !is_bound && state.is_lost();
         drop(state);
         if is_bound && !std::mem::replace(&mut self.knows_arrival, true) {
             self.tell(&Reply::Arrived);
@@ -155,7 +136,7 @@ impl<'a> Running<'a> {
 
     /// Tells the client of a stream that its job has closed. The job's death closes streams, too, and is no arrival.
     fn tell_closing(&self) {
-        let has_closed = (lock(&self.deputy.state).jobs.get_mut(&self.id))
+        let has_closed = (lock(&self.deputy.state).jobs.by_id.get_mut(&self.id))
             .is_some_and(|job| std::mem::take(&mut job.has_closed));
         if has_closed && !self.knows_arrival && matches!(self.work, Work::Task | Work::Command) {
             self.tell(&Reply::Closed);
@@ -170,9 +151,15 @@ impl<'a> Running<'a> {
     /// Follows a job in this `directory` to its end, and tells the client. The next job tells what that does not hear.
     pub(super) fn conclude(mut self, directory: &Path) -> io::Result<()> {
         let id = self.id;
-        let has_ended = |state: &State| state.jobs.get(&id).is_some_and(|job| job.ending.is_some());
-        let ending =
-            (self.wait(has_ended)).and_then(|mut state| state.jobs.get_mut(&id)?.ending.take());
+        let has_ended = |state: &State| {
+            state
+                .jobs
+                .by_id
+                .get(&id)
+                .is_some_and(|job| job.ending.is_some())
+        };
+        let ending = (self.wait(has_ended))
+            .and_then(|mut state| state.jobs.by_id.get_mut(&id)?.ending.take());
         let mut reply = match ending {
             Some(Ok(ending)) => match self.finish(ending, directory) {
                 Some(outcome) => Reply::Ended(Box::new(outcome)),
@@ -198,14 +185,14 @@ impl<'a> Running<'a> {
         if self.knows_silence && !matches!(reply, Reply::Lost(_)) {
             self.tell(&Reply::Back);
         }
-        self.deputy.change(|state| state.jobs.remove(&id));
+        self.deputy.change(|state| state.jobs.by_id.remove(&id));
         local::send(self.client, &reply, &[]).inspect_err(|_| {
             let lines = match &reply {
                 Reply::Ended(outcome) => &outcome.problems[..],
                 Reply::Lost(lines) => lines,
                 _ => &[],
             };
-            self.deputy.change(|state| state.leave_untold(lines));
+            self.deputy.change(|state| state.jobs.leave_untold(lines));
         })
     }
 
@@ -227,7 +214,7 @@ impl<'a> Running<'a> {
         let host = &deputy.setup.host;
         // Files that are made here afterwards have to be newer than the job's.
         let clocks = clock::await_time(ClockId::CLOCK_REALTIME_COARSE, ending.now);
-        drop(self.wait(|state| state.applied >= ending.after)?);
+        drop(self.wait(|state| state.log.applied >= ending.after)?);
         let mirror = lock(&deputy.mirror);
         let (has_unmade, hints) = (mirror.has_unmade(self.id), mirror.hints(directory));
         let has_setbacks = mirror.has_setbacks();
@@ -240,23 +227,23 @@ impl<'a> Running<'a> {
         );
         incomplete.sort();
         drop(mirror);
-        lock(&deputy.state).finish(self.id);
-        let savings = lock(&deputy.state).savings;
+        lock(&deputy.state).jobs.finish(self.id);
+        let savings = lock(&deputy.state).log.savings;
         let is_withdrawn = has_setbacks
             && deputy.between_batches(|mirror| {
-                let running = lock(&deputy.state).unfinished_jobs();
+                let running = lock(&deputy.state).jobs.unfinished();
                 mirror.withdraw_failures(&running)
             });
         if is_withdrawn {
             // A container that ends saves them, too.
-            drop(self.wait(|state| state.savings > savings));
+            drop(self.wait(|state| state.log.savings > savings));
         }
         let mut problems =
-            std::mem::take(&mut lock(&deputy.state).jobs.get_mut(&self.id)?.problems);
+            std::mem::take(&mut lock(&deputy.state).jobs.by_id.get_mut(&self.id)?.problems);
         let draining = ended.elapsed();
         if has_unmade
             && !problems.is_empty()
-            && (!is_withdrawn || !lock(&deputy.state).saved.is_empty())
+            && (!is_withdrawn || !lock(&deputy.state).log.saved.is_empty())
         {
             problems.push(format!(
                 "these changes are not lost: {}",
@@ -271,17 +258,18 @@ impl<'a> Running<'a> {
             .iter()
             .filter_map(|stream| stream.finish().err());
         problems.extend(failures.map(|error| format!("cannot write the job's output: {error}")));
-        let (after, mut misses) = (Usage::of(deputy), ending.misses);
+        let (after, mut misses) = (deputy.usage(), ending.misses);
         if self.work == Work::Task {
             // So the figures of all tasks add up to those of the container.
-            self.before = std::mem::replace(&mut lock(&deputy.state).accounted, after);
+            self.before = std::mem::replace(&mut *lock(&deputy.accounted), after);
             misses = after.round_trips.saturating_sub(self.before.round_trips);
         }
         let mut remarks = deputy.servers.take_remarks(ending.exit.cpu());
         remarks.extend(
-            std::mem::take(&mut lock(&deputy.state).has_unpassed).then(|| UNPASSED.to_owned()),
+            std::mem::take(&mut lock(&deputy.state).streams.has_unpassed)
+                .then(|| UNPASSED.to_owned()),
         );
-        let has_full_cache = std::mem::take(&mut lock(&deputy.state).has_full_cache);
+        let has_full_cache = std::mem::take(&mut lock(&deputy.state).container.has_full_cache);
         if has_full_cache {
             remarks.push(format!(
                 "the disk with the cache of {host} is full, so files are sent again and again: make room there"
@@ -308,9 +296,9 @@ impl<'a> Running<'a> {
 
     fn report_loss(&mut self) -> Reply {
         let (deputy, host) = (self.deputy, &self.deputy.setup.host);
-        let lost = lock(&deputy.state).lost.clone();
+        let lost = lock(&deputy.state).link.lost.clone();
         if self.work == Work::Task {
-            let is_running = lost.is_none() || lock(&deputy.state).is_ending;
+            let is_running = lost.is_none() || lock(&deputy.state).container.is_ending;
             self.tell_arrival(|job| job.has_arrived || is_running);
         }
         let Some(why) = lost else {
@@ -330,7 +318,7 @@ impl<'a> Running<'a> {
         let unfinished = mirror.unfinished();
         drop(mirror);
         let mut state = lock(&deputy.state);
-        let mut lines = vec![match state.has_ended {
+        let mut lines = vec![match state.container.has_ended {
             true => format!("the job has been killed: its container on {host} was ended"),
             false => format!(
                 "the job has ended with its container on {host} ({why}): its latest changes of files may be missing here"
@@ -339,14 +327,15 @@ impl<'a> Running<'a> {
         lines.extend(
             state
                 .jobs
+                .by_id
                 .remove(&self.id)
                 .into_iter()
                 .flat_map(|job| job.problems),
         );
         lines.extend(untold::incomplete(&unfinished));
-        let (named, count) = &state.unsent;
+        let (named, count) = &state.log.unsent;
         let more = count.saturating_sub(named.len() as u64);
-        let missing = named.iter().filter(|(seq, _)| *seq > state.applied);
+        let missing = named.iter().filter(|(seq, _)| *seq > state.log.applied);
         let missing = missing.map(|(_, path)| Path::new(path));
         let missing =
             Vec::from_iter(missing.filter(|path| !unfinished.iter().any(|it| it == path)));
@@ -356,7 +345,7 @@ impl<'a> Running<'a> {
                 .map(|path| format!("{} lacks what the job has written", path.display())),
         );
         lines.extend((more > 0 && !missing.is_empty()).then(|| format!("so do {more} more files")));
-        lines.extend((!state.has_ended).then(|| {
+        lines.extend((!state.container.has_ended).then(|| {
             format!(
                 "if the host still has them, {}",
                 deputy.setup.how_to_fetch()

@@ -5,24 +5,17 @@ mod maker;
 
 use std::io::{self, PipeReader};
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::Mutex;
 
 use foldhash::HashMap;
 use replica::Seq;
 use sys::thread::lock;
 
-use super::Deputy;
-use super::mirror::Mirror;
 use crate::shared::local;
-use crate::shared::wire::ToHost;
 use maker::Order;
 
 /// Most shadows of one container.
 const SHADOWS_MAX: usize = 4096;
-/// A logout or a shutdown sends its signal to all processes. The deputy ends within this time, and then no detached job
-/// gets the signal.
-const OWN_END_WITHIN: Duration = Duration::from_millis(250);
 
 pub(super) struct Shadows {
     table: Mutex<Table>,
@@ -116,29 +109,19 @@ impl Shadows {
         lock(&self.table).advance(applied);
     }
 
+    /// Waits for signals that shadows get. Returns each with the id of its shadow, and none when there will be no more.
+    pub(super) fn next_signals(&self) -> Vec<(i32, i32)> {
+        maker::next_signals(&self.signals)
+    }
+
+    /// Forgets the shadow of a process, which SIGKILL has ended.
+    pub(super) fn forget(&self, pid: i32) {
+        lock(&self.table).living.remove(&pid);
+    }
+
     /// Ends all.
     pub(super) fn clear(&self) {
         let pids = Vec::from_iter(lock(&self.table).living.keys().copied());
         self.note_exits(&pids, 0, Seq::MAX);
-    }
-}
-
-/// Sends the signals that shadows get to their processes, behind the sender's changes of files.
-pub(super) fn pass_signals_on(deputy: &Arc<Deputy>) {
-    let (shadows, is_detached) = (&deputy.shadows, lock(&deputy.state).record.is_some());
-    while let signals @ [_, ..] = &maker::next_signals(&shadows.signals)[..] {
-        if is_detached {
-            std::thread::sleep(OWN_END_WITHIN);
-        }
-        deputy.with_mirror(Mirror::catch_up_fully);
-        for &(id, signal) in signals {
-            let Some((pid, began)) = shadows.behind(id) else {
-                continue;
-            };
-            if signal == libc::SIGKILL {
-                lock(&shadows.table).living.remove(&pid);
-            }
-            deputy.host.send(&ToHost::Signal { pid, began, signal });
-        }
     }
 }

@@ -9,7 +9,8 @@ use nix::sys::stat::{Mode, umask};
 use protocol::{Closer, Receiver};
 use replica::inventory::Inventory;
 
-use super::{Deputy, network};
+use super::network;
+use super::parts::Deputy;
 use crate::shared::detached::{CUT_SHORT, NOT_TAKEN, Record};
 use crate::shared::saved::{self, Replayed};
 use crate::shared::threads;
@@ -64,7 +65,9 @@ pub(super) fn take_over(
         let _ = progress.send(());
     };
     drop(progress);
-    deputy.change(|state| (state.last_job, state.ends_at_logout) = (last_job, ends_at_logout));
+    deputy.change(|state| {
+        (state.jobs.last, state.container.ends_at_logout) = (last_job, ends_at_logout)
+    });
     let Some(inventory) = inventory else {
         return Ok(false);
     };
@@ -78,7 +81,7 @@ pub(super) fn take_over(
         &mut told,
     );
     umask(own);
-    deputy.change(|state| state.add_problems(&told.conflicts));
+    deputy.change(|state| state.jobs.add_problems(&told.conflicts));
     if let Some(error) = told.errors.first() {
         bail!("{error}; {NOT_TAKEN}");
     }
@@ -88,7 +91,7 @@ pub(super) fn take_over(
             .send(&ToHost::Adopted(mirror.adopt(inventory, &told.diverted)))
     });
     // The log continues behind the handover, and may have no further entry.
-    deputy.change(|state| state.applied = reached);
+    deputy.change(|state| state.log.applied = reached);
     network::announce_addresses(deputy);
     Ok(true)
 }

@@ -13,7 +13,8 @@ use node::api::job::{
 use node::api::json_line;
 use sys::thread::lock;
 
-use super::{Deputy, Way};
+use super::parts::Deputy;
+use crate::shared::setup::Way;
 use crate::shared::threads;
 use crate::shared::wire::{Process, ToHost};
 
@@ -25,11 +26,11 @@ const WHY: &str = "its job or task runs there as a whole (--whole, --tasks)";
 const WHY_WORD: &str = "whole";
 
 pub(super) fn serve(deputy: &Arc<Deputy>) {
-    while deputy.wait(|state| state.has_processes()).lost.is_none() {
+    while !deputy.wait(|state| state.jobs.has_processes()).is_lost() {
         let Ok(listener) = job::listen(std::process::id().cast_signed()) else {
             return;
         };
-        while lock(&deputy.state).has_processes() {
+        while lock(&deputy.state).jobs.has_processes() {
             let [events] = threads::poll(
                 [Some((listener.as_fd(), PollFlags::POLLIN))],
                 Some(LOOK_EVERY),
@@ -86,29 +87,29 @@ fn talk(deputy: &Deputy, tool: &UnixStream) -> anyhow::Result<()> {
 
 /// Says what the container and its processes are doing.
 fn dump(deputy: &Deputy) -> Vec<String> {
-    let (answers, host) = (lock(&deputy.state).listings, &deputy.setup.host);
+    let (answers, host) = (lock(&deputy.state).container.listings, &deputy.setup.host);
     let processes = list(deputy).processes;
     let state = lock(&deputy.state);
     let facts = [
         (
-            state.listings == answers,
+            state.container.listings == answers,
             format!("{host} does not answer, so the processes below may have changed"),
         ),
         (
-            state.progress.is_waiting,
+            state.container.progress.is_waiting,
             "calls are waiting for home's files".to_owned(),
         ),
         (
-            state.progress.unsent_bytes > 0,
+            state.container.progress.unsent_bytes > 0,
             format!(
                 "{} bytes of changes have yet to come home",
-                state.progress.unsent_bytes
+                state.container.progress.unsent_bytes
             ),
         ),
     ];
     let first = format!(
         "container on {host}; jobs: {}; processes: {}",
-        state.jobs.len(),
+        state.jobs.by_id.len(),
         processes.len()
     );
     let describe = |process: &job::Process| {
@@ -135,10 +136,11 @@ fn dump(deputy: &Deputy) -> Vec<String> {
 }
 
 fn list(deputy: &Deputy) -> Listing {
-    let answers = lock(&deputy.state).listings;
+    let answers = lock(&deputy.state).container.listings;
     deputy.host.send(&ToHost::List);
     let processes = deputy
-        .wait_within(LIST_WITHIN, |state| state.listings > answers)
+        .wait_within(LIST_WITHIN, |state| state.container.listings > answers)
+        .container
         .processes
         .clone();
     let cut = |text: &str| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
@@ -176,6 +178,7 @@ fn list(deputy: &Deputy) -> Listing {
         stand_ins: Some(
             lock(&deputy.state)
                 .jobs
+                .by_id
                 .values()
                 .map(|job| job.stand_in)
                 .collect(),

@@ -8,9 +8,9 @@ use nix::poll::PollFlags;
 use replica::NodeId;
 use sys::thread::lock;
 
-use super::Deputy;
 use super::answers::{QUEUED_BYTES_MAX, is_in_use};
 use super::mirror::Mirror;
+use super::parts::Deputy;
 use crate::shared::threads;
 use crate::shared::wire::{JobId, ToHost};
 
@@ -61,11 +61,12 @@ impl Patrol {
 /// Checks the trees that a job's start has left, as long as that `job` runs. A short job that enters none costs
 /// nothing.
 pub(super) fn check(deputy: &Deputy, job: JobId) {
-    let awaited = lock(&deputy.state).awaited_checks;
-    drop(deputy.wait_within(CHECK_AFTER, |state| state.awaited_checks > awaited));
+    let awaited = lock(&deputy.state).link.awaited_checks;
+    drop(deputy.wait_within(CHECK_AFTER, |state| state.link.awaited_checks > awaited));
     let runs = || {
         lock(&deputy.state)
             .jobs
+            .by_id
             .get(&job)
             .is_some_and(|job| job.ending.is_none())
     };
@@ -85,7 +86,7 @@ pub(super) fn watch(deputy: &Arc<Deputy>) {
         left: Default::default(),
         spent: Duration::ZERO,
     };
-    while deputy.wait(|state| state.has_processes()).lost.is_none() {
+    while !deputy.wait(|state| state.jobs.has_processes()).is_lost() {
         let files = [events
             .as_ref()
             .map(|events| (events.as_fd(), PollFlags::POLLIN))];

@@ -10,7 +10,7 @@ use replica::{
 };
 
 use super::{seeds, tree};
-use crate::deputy::mirror::{Mirror, listing, log};
+use crate::deputy::mirror::{Mirror, applying::log, serving::listing};
 use crate::shared::journal::Journal;
 
 const NAMES: [&str; 4] = ["d", "e", "secret", "link"];

@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use super::Tree;
 use super::calls::{Call, DIRECTORY_MODE, FILE_MODE, Outcome, TARGET};
 use crate::deputy::mirror::turns::Interleaved;
-use crate::deputy::mirror::{Mirror, listing, log};
+use crate::deputy::mirror::{Mirror, applying::log, serving::listing};
 use crate::shared::journal::Journal;
 use crate::shared::{clock, saved};
 
