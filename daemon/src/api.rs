@@ -190,7 +190,7 @@ fn serve(daemon: &Arc<Daemon>, mut stream: UnixStream, end: &End) -> anyhow::Res
             let started = node_permissions::check(daemon, peer.uid(), confined, &node)
                 .and_then(|()| start(daemon, &node, *setup, peer.uid()));
             let reply = started.as_ref().map(|_| match &daemon.purpose {
-                Purpose::SshHome(hosts) => Reply::Tunnel(hosts.route(&node).round_trip),
+                Purpose::SshHome(hosts) => Reply::Tunnel(hosts.reach(&node).round_trip),
                 _ => Reply::Done,
             });
             tell(&stream, reply)?;
@@ -257,7 +257,7 @@ fn start(
     (setup.user, setup.storage) = (Some(user), Default::default());
     setup.hosting = None;
     let address = match &daemon.purpose {
-        Purpose::SshHome(hosts) => hosts.route(node).direct,
+        Purpose::SshHome(hosts) => hosts.reach(node).direct,
         _ => daemon.config.address,
     };
     if let Some(address) = address {

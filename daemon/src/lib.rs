@@ -54,7 +54,7 @@ use sys::thread::lock;
 use tokio::sync::Notify;
 
 use crate::balancing::processes::Looked;
-use crate::balancing::program_profiles::Keeper;
+use crate::balancing::program_profiles::ProfileFile;
 use crate::config::Config;
 use crate::holders::Holders;
 use crate::hosting::runtimes::Running;
@@ -139,7 +139,7 @@ struct Daemon {
     /// Needs of programs, learned from their runs.
     learned: Mutex<Learned>,
     /// Storage of `learned`.
-    keeper: Mutex<Keeper>,
+    keeper: Mutex<ProfileFile>,
     random: Mutex<Random>,
     /// Counters since the daemon's start.
     counters: Counters,
@@ -217,7 +217,7 @@ impl Daemon {
             },
             unable_nodes: Default::default(),
             leaves: AtomicBool::new(false),
-            keeper: Mutex::new(Keeper::new(&learned)),
+            keeper: Mutex::new(ProfileFile::new(&learned)),
             learned: Mutex::new(learned),
             random: Mutex::new(random()?),
             counters: Counters::default(),

@@ -17,7 +17,7 @@ use sys::ready::Bell;
 use crate::accounting::cpu_time::Accounts;
 use crate::accounting::fact::Fact;
 use crate::accounting::idle_time::IdleTime;
-use crate::accounting::journal::Journal;
+use crate::accounting::ledger::Ledger;
 use crate::accounting::narrator::Narrator;
 use crate::accounting::obstacles::{Obstacle, Obstacles};
 use crate::confined::Confined;
@@ -75,7 +75,7 @@ pub(crate) struct Job {
     /// Processes whose code runs elsewhere.
     pub(crate) deputies: Arc<Deputies>,
     /// History of its processes.
-    pub(crate) journal: Arc<Journal>,
+    pub(crate) ledger: Arc<Ledger>,
     /// Tells the user where they run.
     pub(crate) narrator: Arc<Narrator>,
     /// What has kept it from spreading.
@@ -187,7 +187,7 @@ impl Job {
             attend,
             began: Instant::now(),
             hosts: Arc::new(Hosts::of(&setup, refusal)),
-            journal: Arc::new(Journal::new(&setup)),
+            ledger: Arc::new(Ledger::new(&setup)),
             narrator: Arc::new(Narrator::of(&setup)),
             calls: 0.into(),
             counted_moves: CountedMoves::default(),
@@ -241,7 +241,7 @@ impl Job {
             confined.command_ends(status != 0 || self.setup.verbose);
         }
         self.finish_profile(idle.filter(|_| libc::WIFEXITED(status)));
-        if let Err(error) = self.journal.finish(self.setup.target, status) {
+        if let Err(error) = self.ledger.finish(self.setup.target, status) {
             user_message::write(self.setup.target, &error);
         }
     }
@@ -252,7 +252,7 @@ impl Job {
         let name = |node| self.hosts.nodes.name(node);
         let (setup, was_parallel) = (&self.setup, idle.is_some_and(|idle| idle.was_parallel));
         let idle = idle.filter(|_| !self.obstacles.explain_idle_hosts());
-        let mut lines = self.journal.finish_profile(setup.target, &name, idle);
+        let mut lines = self.ledger.finish_profile(setup.target, &name, idle);
         if setup.shows_progress && !setup.report {
             lines.extend(idle.and_then(|idle| idle.summary(&setup.command)));
         }
@@ -267,14 +267,14 @@ impl Job {
     pub(crate) fn announce_move(&self, pid: i32, node: u32, forced: Option<&Reason>) {
         // To its user the near host is home.
         let Some(from) = self
-            .journal
+            .ledger
             .stay(pid)
             .map(|stay| stay.node)
             .filter(|from| *from != node)
         else {
             return;
         };
-        self.journal.record(pid, Fact::MoveAnnounced);
+        self.ledger.record(pid, Fact::MoveAnnounced);
         match forced {
             Some(why) => self.narrator.say_of(pid, || format!("moved home: {why}")),
             None => self.narrator.say_moved(

@@ -126,7 +126,7 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
     if host.is_near() {
         sender.never_pack();
     }
-    if let Some(traffic) = job.journal.traffic_of(host.node) {
+    if let Some(traffic) = job.ledger.traffic_of(host.node) {
         sender.count_in(traffic);
     }
     let asker = (&job.distribution, host);
@@ -236,7 +236,7 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
                 pid,
                 forwarded,
                 native,
-            }) => job.journal.record(
+            }) => job.ledger.record(
                 pid,
                 Fact::Called {
                     node: host.node,
@@ -253,7 +253,7 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
                 let (pid, is_here) = (body.pid, job.deputies.body_runs(host, body));
                 if is_here {
                     job.precopies.end(pid);
-                    job.journal.record(pid, Fact::Running);
+                    job.ledger.record(pid, Fact::Running);
                 }
                 if is_here || job.deputies.thread(pid).is_none() {
                     pass_on(ToHome::Running { body });

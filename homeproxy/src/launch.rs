@@ -186,7 +186,7 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
         home_cpus: job.procfs.cpus.possible,
         uses_all_cpus: job.setup.best,
         stats: setup.stats.is_some(),
-        times_waits: job.journal.times_waits_on(host.node),
+        times_waits: job.ledger.times_waits_on(host.node),
         read_ahead: setup.read_ahead,
         resolves_paths: setup.path_cache,
         write_behind: setup.write_behind,
@@ -219,14 +219,14 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
     }
     job.hosts.keep_log(runtime.log());
     if let Err(Reason::SharesNoPages(_)) = host.check_shares_pages() {
-        job.journal
+        job.ledger
             .record(setup.target, Fact::SharesNoPages { node: host.node });
     }
     if host
         .abilities()
         .is_some_and(|can| can.processor.interception == Interception::Patching)
     {
-        job.journal
+        job.ledger
             .record(setup.target, Fact::PatchesCpuid { node: host.node });
     }
     if let Some(line) = job.procfs.cpus.remark_on(host).filter(|_| !setup.best) {

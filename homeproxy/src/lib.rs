@@ -210,7 +210,7 @@ fn serve() -> anyhow::Result<Option<i32>> {
             answers.finish();
             // A command that something else traces has not ended here.
             job.finish_profile(None);
-            if let Err(why) = job.journal.write_statistics() {
+            if let Err(why) = job.ledger.write_statistics() {
                 user_message::write(job.setup.target, &why);
             }
             job.narrator.finish();
@@ -220,7 +220,7 @@ fn serve() -> anyhow::Result<Option<i32>> {
             }
             job_end::await_helpers(&job);
             job.delegations.keep_watches_across_exec();
-            job.journal.close();
+            job.ledger.close();
             Ok(last)
         }
         Err(error) => {

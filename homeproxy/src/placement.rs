@@ -32,7 +32,7 @@ use reasons::Reason;
 
 use crate::accounting::cpu_time::Accounts;
 use crate::accounting::idle_time::{Cause, IdleTime};
-use crate::accounting::journal::Journal;
+use crate::accounting::ledger::Ledger;
 use crate::accounting::narrator::Narrator;
 use crate::accounting::obstacles::Obstacles;
 use crate::accounting::profile::cpu_time_us;
@@ -93,7 +93,7 @@ fn new_slots(setup: &Setup, places: bool) -> Slots {
 pub(crate) struct Placement {
     setup: Arc<Setup>,
     hosts: Arc<Hosts>,
-    journal: Arc<Journal>,
+    ledger: Arc<Ledger>,
     narrator: Arc<Narrator>,
     obstacles: Arc<Obstacles>,
     accounts: Arc<Accounts>,
@@ -129,7 +129,7 @@ impl Placement {
         Placement {
             setup: Arc::clone(&job.setup),
             hosts: Arc::clone(&job.hosts),
-            journal: Arc::clone(&job.journal),
+            ledger: Arc::clone(&job.ledger),
             narrator: Arc::clone(&job.narrator),
             obstacles: Arc::clone(&job.obstacles),
             accounts: Arc::clone(&job.accounts),

@@ -90,7 +90,7 @@ pub(crate) fn describe_one(job: &Job, pid: i32) -> Result<Description, String> {
     let process = seen.iter().find(|process| process.pid == pid);
     let process = process.ok_or_else(|| format!("process {pid} has ended"))?;
     let calls = process.deputy.as_ref();
-    let stays = job.journal.earlier_stays(pid).into_iter();
+    let stays = job.ledger.earlier_stays(pid).into_iter();
     let (done, decision) = mpsc::channel();
     job.inbox.request(Request::Explain { pid, done });
     Ok(Description {
@@ -141,7 +141,7 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
     let stat = sys::proc_text::read(format!("/proc/{pid}/stat")).ok()?;
     let home = Usage::of(&stat)?;
     let uid = fs::metadata(format!("/proc/{pid}")).ok()?.uid();
-    let stay = job.journal.stay(pid);
+    let stay = job.ledger.stay(pid);
     let deputy = seen.deputy.as_ref();
     let node = deputy.map_or(HOME_NODE, |d| d.host.node);
     let there = match &seen.deputy {

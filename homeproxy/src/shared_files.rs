@@ -465,7 +465,7 @@ mod tests {
     use protocol::messages::shared_objects::Changes;
     use sys::ready::Bell;
 
-    use super::object::Keeper;
+    use super::object::Location;
     use super::*;
     use crate::hosts::nodes::Nodes;
 
@@ -563,7 +563,7 @@ mod tests {
         let (wanted, mapper) = (Wanted::File(file.as_file()), mapper(&host));
         let object = files.file_object(file.as_file(), true, &mapper, &[]);
         let (contents, origin) = object.unwrap();
-        let object = Object::new(contents, true, origin, Keeper::Host(Arc::clone(&host)));
+        let object = Object::new(contents, true, origin, Location::Host(Arc::clone(&host)));
         let number = lock(&files.state).add(wanted, 0, |_| object);
         files.is_used.store(true, Ordering::SeqCst);
         assert_eq!(

@@ -104,13 +104,13 @@ struct Tracer {
 
 type Result<T, E = std::io::Error> = std::result::Result<T, E>;
 
-type Task = Box<dyn FnOnce(&mut Tracer) -> Result<()>>;
+type Deferred = Box<dyn FnOnce(&mut Tracer) -> Result<()>>;
 
 /// An item of the agenda.
 enum Step {
     Tell(Box<Notice>),
     /// A task about this thread.
-    Run(i32, Task),
+    Run(i32, Deferred),
     /// Only ends the wait.
     Nothing,
 }
@@ -148,7 +148,7 @@ impl Tracer {
             reserved_signal: None,
         };
         tracer.adopt(command, command, None);
-        job.journal.record(
+        job.ledger.record(
             command,
             Fact::Born {
                 parent: None,
@@ -253,9 +253,7 @@ impl Tracer {
             let (pid, was_killed) = (tid, libc::WIFSIGNALED(status));
             self.notify(Notice::Gone(Gone::Process { pid, was_killed }));
             let is_last = self.tracees.is_empty();
-            self.job
-                .journal
-                .record(tid, Fact::Ended { status, is_last });
+            self.job.ledger.record(tid, Fact::Ended { status, is_last });
             self.cancel(tid, &Reason::Ended);
             self.stayed(tid, Reason::Ended);
             self.processes.remove_thread(tid, tid);

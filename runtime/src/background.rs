@@ -1,4 +1,4 @@
-//! Threads that are kept for their next task: to start and end one costs more than most tasks take.
+//! Threads that are kept for further work: to start and end one costs more than most work takes.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{self, Sender};
@@ -8,10 +8,10 @@ use sys::thread::lock;
 
 /// Stack of the runtime's background threads, in bytes.
 pub(crate) const STACK_BYTES: usize = 128 * 1024;
-/// Most threads of one kind that wait for a task.
+/// Most threads of one kind that wait for work.
 const IDLE_MAX: usize = 8;
 
-type Task = Box<dyn FnOnce() + Send>;
+type Work = Box<dyn FnOnce() + Send>;
 
 /// Threads of one kind. Another one is started when all are busy.
 #[derive(Clone)]
@@ -22,7 +22,7 @@ pub(crate) struct Helpers {
 
 #[derive(Default)]
 struct State {
-    tasks: VecDeque<Task>,
+    queue: VecDeque<Work>,
     /// Each wakes one idle thread.
     idle: Vec<Sender<()>>,
 }
@@ -36,10 +36,10 @@ impl Helpers {
         }
     }
 
-    /// Runs `task` on another thread, at once. If no thread can be started, it waits for a busy one.
-    pub(crate) fn run(&self, task: Task) {
+    /// Runs `work` on another thread, at once. If no thread can be started, it waits for a busy one.
+    pub(crate) fn run(&self, work: Work) {
         let mut state = lock(&self.state);
-        state.tasks.push_back(task);
+        state.queue.push_back(work);
         let idle = state.idle.pop();
         drop(state);
         if idle.is_some_and(|thread| thread.send(()).is_ok()) {
@@ -55,9 +55,9 @@ impl Helpers {
         let (wake, woken) = mpsc::channel();
         loop {
             let mut state = lock(&self.state);
-            if let Some(task) = state.tasks.pop_front() {
+            if let Some(work) = state.queue.pop_front() {
                 drop(state);
-                task();
+                work();
             } else if state.idle.len() < IDLE_MAX {
                 state.idle.push(wake.clone());
                 drop(state);

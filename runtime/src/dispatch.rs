@@ -23,7 +23,7 @@ use crate::call::responder::Responder;
 use crate::call::{Syscall, Verdict, trace};
 use crate::forwarding::resumed::Resumed;
 use crate::forwarding::worker::Worker;
-use crate::guest::{Task, Thread};
+use crate::guest::{Chore, Thread};
 use crate::handlers;
 use crate::host_tid::HostTid;
 use crate::latency::Outcome;
@@ -165,7 +165,7 @@ fn leave_tasks(worker: &Worker, thread: &Thread, verdict: &Verdict) {
         && supervisor.shared_memory.objects.wants_watch(process.outer)
         && !process.is_leaving()
     {
-        supervisor.inbox.run_behind_call(thread, Task::WatchWrites);
+        supervisor.inbox.run_behind_call(thread, Chore::WatchWrites);
     }
     if process.files.has_high_descriptors() {
         // The thread must not see a high descriptor before: it could not close it.
@@ -176,7 +176,7 @@ fn leave_tasks(worker: &Worker, thread: &Thread, verdict: &Verdict) {
 /// Has the tracer install the filter that sends calls about high descriptors home. Returns whether that was necessary.
 fn guard_high_descriptors(worker: &Worker, thread: &Thread) -> bool {
     let inbox = &worker.supervisor.inbox;
-    !thread.process.files.is_guarded() && inbox.run_behind_call(thread, Task::Guard)
+    !thread.process.files.is_guarded() && inbox.run_behind_call(thread, Chore::Guard)
 }
 
 /// Lets a call pass that the tracer makes in the thread's name. A mapping gets the file that the tracer has lent for it.

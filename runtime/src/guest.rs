@@ -3,6 +3,7 @@
 //! Both consist of parts. Each part keeps its state to itself, and says what an arrival and a fork make of it. The small parts are
 //! in this folder, and the others are modules of their own. No part knows [`Process`] or [`Thread`].
 
+mod chores;
 mod cpu_time;
 pub(crate) mod current_call;
 pub(crate) mod files;
@@ -10,7 +11,6 @@ mod filters;
 mod mapping;
 pub(crate) mod phase;
 mod reports;
-mod tasks;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -31,6 +31,8 @@ use crate::lanes::client::CallLane;
 use crate::lock_order::LINK;
 use crate::signals::ProcessSignals;
 use crate::workers::Pool;
+use chores::Chores;
+pub(crate) use chores::{Attachment, Chore};
 pub(crate) use cpu_time::ProcessCpuTime;
 use current_call::CurrentCall;
 pub(crate) use current_call::TemporaryMask;
@@ -39,8 +41,6 @@ use filters::OwnFilters;
 use mapping::ThreadMapping;
 use phase::ProcessMigration;
 use reports::Reports;
-use tasks::Tasks;
-pub(crate) use tasks::{Attachment, Task};
 
 /// A process of a guest.
 pub(crate) struct Process {
@@ -164,7 +164,7 @@ pub(crate) struct Thread {
     pub(crate) spent: Spent,
 
     pub(crate) call: CurrentCall,
-    pub(crate) tasks: Tasks,
+    pub(crate) chores: Chores,
     pub(crate) mapping: ThreadMapping,
     pub(crate) permissions: Permissions,
     memory_files: MemoryFiles,
@@ -185,7 +185,7 @@ impl Thread {
             link: Ranked::new(&LINK, Some(link)),
             spent: Spent::default(),
             call: CurrentCall::default(),
-            tasks: Tasks::default(),
+            chores: Chores::default(),
             mapping: ThreadMapping::default(),
             permissions: Permissions::default(),
             memory_files: MemoryFiles::default(),

@@ -19,7 +19,7 @@ use sys::thread::lock;
 use sys::userfault::Userfault;
 
 use crate::arrival::Arrival;
-use crate::guest::{Process, Task, Thread};
+use crate::guest::{Chore, Process, Thread};
 use crate::host_tid::HostTid;
 use crate::lanes::client::CallLane;
 
@@ -265,9 +265,9 @@ impl Inbox {
         is_done.recv().is_ok()
     }
 
-    /// Has the tracer do `task` at that stop. Returns `false` if the tracer is gone.
-    pub(crate) fn run_behind_call(&self, thread: &Thread, task: Task) -> bool {
-        thread.tasks.add(task);
+    /// Has the tracer do `chore` at that stop. Returns `false` if the tracer is gone.
+    pub(crate) fn run_behind_call(&self, thread: &Thread, chore: Chore) -> bool {
+        thread.chores.add(chore);
         self.stop_behind_call(thread)
     }
 

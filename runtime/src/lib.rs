@@ -8,7 +8,7 @@
 //!
 //! | layer | module | holds |
 //! |---|---|---|
-//! | basics | `background` | threads that are kept for their next task |
+//! | basics | `background` | threads that are kept for further work |
 //! | | `lock_order` | the order of the locks that nest |
 //! | | `host_tid` | ids of threads on this node |
 //! | | `round_trip` | the round-trip time to home |

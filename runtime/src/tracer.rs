@@ -5,6 +5,7 @@
 mod arrivals;
 mod body;
 mod body_exit;
+mod chores;
 mod clone;
 mod failures;
 mod filters;
@@ -20,7 +21,6 @@ mod robust_futexes;
 mod segments;
 mod signal_delivery;
 mod stopped_call;
-mod tasks;
 mod to_home;
 mod to_host;
 mod traced_calls;
@@ -39,7 +39,7 @@ use sys::ptrace::{self, Change, Stop};
 use syscalls::row::Route;
 use syscalls::{filter, row};
 
-use crate::guest::{Process, Task, Thread};
+use crate::guest::{Chore, Process, Thread};
 use crate::handlers;
 use crate::handlers::paged_memory::{points_into, reason};
 use crate::host_tid::HostTid;
@@ -237,9 +237,9 @@ impl Tracer {
             return self.start_newborn(outer);
         }
         // Before all else: others wait for these, and the thread may stay stopped.
-        let mappings = thread.tasks.take(Task::is_mapping);
+        let mappings = thread.chores.take(Chore::is_mapping);
         let has_remapped = !mappings.is_empty();
-        if !self.run_tasks(&thread, mappings, None)? {
+        if !self.run_chores(&thread, mappings, None)? {
             return Ok(());
         }
         if self.frozen.hold(thread.process.body, outer) {
@@ -248,13 +248,15 @@ impl Tracer {
         if signal != libc::SIGTRAP {
             return self.resume(outer, Resume::Listen);
         }
-        let had_tasks = has_remapped || !thread.tasks.is_empty();
-        let tasks = thread.tasks.take(|task| !matches!(task, Task::Suspend(_)));
+        let had_chores = has_remapped || !thread.chores.is_empty();
+        let chores = thread
+            .chores
+            .take(|chore| !matches!(chore, Chore::Suspend(_)));
         let mut wait = self.shortenings.end(outer.raw())?;
-        if !had_tasks && self.hold(&thread, wait)? {
+        if !had_chores && self.hold(&thread, wait)? {
             return Ok(());
         }
-        if !self.run_tasks(&thread, tasks, wait)? {
+        if !self.run_chores(&thread, chores, wait)? {
             return Ok(());
         }
         wait = self.suspensions.check(&thread, wait)?;
@@ -265,7 +267,7 @@ impl Tracer {
         }
         self.resume(
             outer,
-            if had_tasks {
+            if had_chores {
                 Resume::Run
             } else {
                 Resume::Uninterrupted

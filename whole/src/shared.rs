@@ -20,7 +20,7 @@
 //! | | `detached` | home's records of detached jobs |
 //! | | `setup` | what a deputy is started with |
 //! | after a failure | `untold` | messages that wait for a mosexec |
-//! | | `journal` | the files that are incomplete |
+//! | | `dirty_list` | the files that are incomplete |
 //! | | `saved` | changes that did not reach home |
 //! | transport | `local` | messages between processes of one machine |
 //! | | `outbox` | the sending half of a control lane |
@@ -34,13 +34,13 @@
 pub(crate) mod clock;
 pub(crate) mod console;
 pub(crate) mod detached;
+pub(crate) mod dirty_list;
 pub(crate) mod encoding;
 pub(crate) mod entries;
 pub(crate) mod flow;
 pub(crate) mod interfaces;
 pub(crate) mod interpreters;
 pub(crate) mod job;
-pub(crate) mod journal;
 pub mod life;
 pub(crate) mod local;
 pub(crate) mod outbox;

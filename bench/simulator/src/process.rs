@@ -59,21 +59,21 @@ impl Process {
 
     /// Seconds that the process waits for home on `node`, in each second of CPU time.
     pub(crate) fn waiting(&self, node: u32, topology: &Topology) -> f64 {
-        let route = topology.route(self.job.home, node);
-        route.map_or(0.0, |route| route.waiting(&self.job.need.traffic))
+        let distance = topology.distance(self.job.home, node);
+        distance.map_or(0.0, |distance| distance.waiting(&self.job.need.traffic))
     }
 
     /// Seconds that it takes to start the program on `node`.
     pub(crate) fn starting(&self, node: u32, topology: &Topology) -> f64 {
-        let route = topology.route(self.job.home, node);
-        route.map_or(0.0, |route| {
-            route.starting() + self.build.map_or(route.starting_runtime(), |_| 0.0)
+        let distance = topology.distance(self.job.home, node);
+        distance.map_or(0.0, |distance| {
+            distance.starting() + self.build.map_or(distance.starting_runtime(), |_| 0.0)
         })
     }
 
     /// Seconds that it takes to move the process.
     pub(crate) fn moving(&self, from: u32, to: u32, topology: &Topology) -> f64 {
-        let [from, to] = [from, to].map(|node| topology.route(self.job.home, node));
+        let [from, to] = [from, to].map(|node| topology.distance(self.job.home, node));
         distance::moving(self.memory(), from, to)
     }
 

@@ -1,6 +1,6 @@
 //! The simulated network: racks at one site, and a far site.
 
-use cluster::distance::Route;
+use cluster::distance::Distance;
 use cluster::link::{Link, Links};
 use cluster::load::NodeId;
 
@@ -36,10 +36,10 @@ impl Topology {
         self.between(NodeId(0), NodeId(self.far_from.saturating_sub(1)))
     }
 
-    /// The route of a process of `home` that runs on `node`; `None` at home.
-    pub(crate) fn route(&self, home: u32, node: u32) -> Option<Route> {
+    /// The distance of a process of `home` that runs on `node`; `None` at home.
+    pub(crate) fn distance(&self, home: u32, node: u32) -> Option<Distance> {
         let [home, node] = [home, node].map(|number| NodeId(number.into()));
-        (home != node).then(|| Route::new(self.between(home, node)))
+        (home != node).then(|| Distance::new(self.between(home, node)))
     }
 }
 

@@ -1,30 +1,31 @@
 //! Checks the costs of `cluster::distance` against the cable. Each check returns measured / predicted time.
 
 use anyhow::{Context, Result};
-use cluster::distance::{self, Route};
+use cluster::distance::{self, Distance};
 use cluster::link::Traffic;
 use testbed::cable::Shape;
 use testbed::rack::{HOME, Rack};
 
-type Check = fn(&Rack, Route) -> Result<f64>;
+type Check = fn(&Rack, Distance) -> Result<f64>;
 
 pub(crate) const CHECKS: [(&str, Check); 4] = [
-    ("true", |pair, route| program(pair, route, "true")),
-    ("calls", |pair, route| {
-        program(pair, route, "perl -e 'umask 0 for 1 .. 200'")
+    ("true", |pair, distance| program(pair, distance, "true")),
+    ("calls", |pair, distance| {
+        program(pair, distance, "perl -e 'umask 0 for 1 .. 200'")
     }),
-    ("small move", |pair, route| {
-        Ok(small_move(pair)? / distance::moving(0, None, Some(route)))
+    ("small move", |pair, distance| {
+        Ok(small_move(pair)? / distance::moving(0, None, Some(distance)))
     }),
-    ("32 MiB", |pair, route| {
-        let predicted = route.starting_runtime() + distance::moving(32 << 20, None, Some(route));
+    ("32 MiB", |pair, distance| {
+        let predicted =
+            distance.starting_runtime() + distance::moving(32 << 20, None, Some(distance));
         Ok(large_move(pair, 32)? / predicted)
     }),
 ];
 
-/// Returns the route over a cable to an idle home.
-pub(crate) fn route(shape: &Shape) -> Route {
-    Route::new(shape.link())
+/// Returns the distance over a cable to an idle home.
+pub(crate) fn distance(shape: &Shape) -> Distance {
+    Distance::new(shape.link())
 }
 
 /// Runs a script that prints the time twice. Returns the difference in seconds.
@@ -39,7 +40,7 @@ fn seconds(pair: &Rack, script: &str) -> Result<f64> {
 }
 
 /// Checks the time that a job takes longer on the far node than at home, given its round trips.
-fn program(pair: &Rack, route: Route, command: &str) -> Result<f64> {
+fn program(pair: &Rack, distance: Distance, command: &str) -> Result<f64> {
     let report = pair.sh(
         HOME,
         &format!("mosexec --on n2 --lock --report -- {command} 2>&1"),
@@ -55,7 +56,7 @@ fn program(pair: &Rack, route: Route, command: &str) -> Result<f64> {
             &format!("echo $EPOCHREALTIME; mosexec {options} -- {command}; echo $EPOCHREALTIME"),
         )
     };
-    let predicted = route.starting_runtime() + route.starting() + route.waiting(&traffic);
+    let predicted = distance.starting_runtime() + distance.starting() + distance.waiting(&traffic);
     Ok((time("--on n2 --lock")? - time("--home")?) / predicted)
 }
 

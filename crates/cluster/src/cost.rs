@@ -95,7 +95,7 @@ pub(crate) fn figures(request: &Request<'_>, nodes: &Nodes) -> Figures {
 
 /// Returns what the process can expect of node `id`; `None` if that has made no offer.
 pub(crate) fn estimate(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> Option<Estimate> {
-    let (load, route, cores) = (nodes.load(id)?, nodes.route(id), nodes.cores(id));
+    let (load, distance, cores) = (nodes.load(id)?, nodes.distance(id), nodes.cores(id));
     let (usage, threads, is_here) = (&request.usage, request.threads, id == request.here);
     // A burst is no reason to leave. But it may be the first of several processes that others are sending.
     let rivals = nodes.rivals(id, !is_here && !matches!(request.stage, Stage::Program));
@@ -118,7 +118,7 @@ pub(crate) fn estimate(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> Opti
     let cpu = usage.cpu / threads * nodes.speed(nodes.home) / f64::from(load.speed);
     // While a guest waits for home, another one of its job has its core. The threads of others were all runnable.
     let beside_others = cpu * self::crowding(threads, cores, rivals, is_home).max(1.0);
-    let waiting = route.map_or(0.0, |route| route.waiting(&usage.traffic));
+    let waiting = distance.map_or(0.0, |distance| distance.waiting(&usage.traffic));
     let patience = match request.stage {
         Stage::Program => nodes.patience,
         _ => 0.0,
@@ -167,15 +167,15 @@ pub(crate) fn estimate(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> Opti
         price: (ours + others + threads) / left / f64::from(load.speed),
         // The programs of a build are short, and their number is limited by its slots.
         displaces: is_full && others.round() > 0.0 && !matches!(request.stage, Stage::Program),
-        round_trip: route.map_or(0.0, |route| route.round_trip()),
+        round_trip: distance.map_or(0.0, |distance| distance.round_trip()),
         lot: nodes.lot(id),
     })
 }
 
 /// Whether the process waits for home longer than it computes.
 pub(crate) fn mostly_waits(request: &Request<'_>, nodes: &Nodes) -> bool {
-    let route = nodes.route(request.here);
-    route.is_some_and(|route| route.waiting(&request.usage.traffic) > request.usage.cpu)
+    let distance = nodes.distance(request.here);
+    distance.is_some_and(|distance| distance.waiting(&request.usage.traffic) > request.usage.cpu)
 }
 
 /// Whether the process fits on node `id`. If it would only move there for speed, that also has to last.
@@ -240,10 +240,11 @@ fn left_at_home(request: &Request<'_>, nodes: &Nodes) -> f64 {
 /// Time that the data of a run on host `id` take at its share of the rate, if home's other guests move as much. Those of
 /// that host share its link, and all share home's interface, which is taken to be as fast as the best link.
 fn transferring(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> f64 {
-    let (Some(own), Some(best)) = (nodes.route(id), nodes.best_route()) else {
+    let (Some(own), Some(best)) = (nodes.distance(id), nodes.best_route()) else {
         return 0.0;
     };
-    let [alone, at_best] = [own, best].map(|route| route.transferring(&request.usage.traffic));
+    let [alone, at_best] =
+        [own, best].map(|distance| distance.transferring(&request.usage.traffic));
     let there = request.taken.on(id) + nodes.neighbours(id);
     let guests = request.taken.all() - request.taken.on(nodes.home) + nodes.guests_of_neighbours();
     (alone * (there + 1.0)).max(at_best * (guests + 1.0))
@@ -251,16 +252,21 @@ fn transferring(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> f64 {
 
 /// Time until a new program runs on node `id`.
 fn starting(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> f64 {
-    nodes.route(id).map_or(0.0, |route| match request.stage {
-        Stage::Running(_) | Stage::Ordered(_) => 0.0,
-        Stage::Program => route.starting(),
-        Stage::Command { files, is_measured } => {
-            // Once a program has run on a host, home has its history, and fills the caches in one go.
-            let is_trial = route.fills_caches_slowly() && !is_measured;
-            let trial = if is_trial { TRIAL_SECONDS } else { 0.0 };
-            route.starting() + route.starting_runtime() + route.copying(files as f64) + trial
-        }
-    })
+    nodes
+        .distance(id)
+        .map_or(0.0, |distance| match request.stage {
+            Stage::Running(_) | Stage::Ordered(_) => 0.0,
+            Stage::Program => distance.starting(),
+            Stage::Command { files, is_measured } => {
+                // Once a program has run on a host, home has its history, and fills the caches in one go.
+                let is_trial = distance.fills_caches_slowly() && !is_measured;
+                let trial = if is_trial { TRIAL_SECONDS } else { 0.0 };
+                distance.starting()
+                    + distance.starting_runtime()
+                    + distance.copying(files as f64)
+                    + trial
+            }
+        })
 }
 
 /// Returns the time that a running process takes to get to node `id`, and the part of that in which its memory fills the link.
@@ -268,11 +274,11 @@ fn moving(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> (f64, f64) {
     if id == request.here || !request.is_running() {
         return (0.0, 0.0);
     }
-    let route = |node| match request.stage {
-        Stage::Running(it) => Some(nodes.route(node)?.compressing(it.compressed_away)),
-        _ => nodes.route(node),
+    let distance = |node| match request.stage {
+        Stage::Running(it) => Some(nodes.distance(node)?.compressing(it.compressed_away)),
+        _ => nodes.distance(node),
     };
-    let (memory, from, to) = (request.memory_on(id), route(request.here), route(id));
+    let (memory, from, to) = (request.memory_on(id), distance(request.here), distance(id));
     let there = distance::moving(memory, from, to);
     let back = match request.stage {
         Stage::Running(it) if !it.is_measured && to.is_some() => {

@@ -39,14 +39,14 @@ const START_BYTES: f64 = 50e3;
 /// The way between a guest and its deputy. Home's load is no part of it: a guest that a busy home makes wait would be
 /// worse off there.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Route {
+pub struct Distance {
     link: Link,
 }
 
-impl Route {
-    /// The route over `link`.
-    pub fn new(link: Link) -> Route {
-        Route {
+impl Distance {
+    /// The distance over `link`.
+    pub fn new(link: Link) -> Distance {
+        Distance {
             link: Link {
                 outbound: link.outbound.min(THROUGHPUT_MAX),
                 inbound: link.inbound.min(THROUGHPUT_MAX),
@@ -55,10 +55,10 @@ impl Route {
         }
     }
 
-    /// The route for memory of which compression spares this `share`.
-    pub(crate) fn compressing(self, share: f64) -> Route {
+    /// The distance for memory of which compression spares this `share`.
+    pub(crate) fn compressing(self, share: f64) -> Distance {
         let faster = |rate: f64| (rate / (1.0 - share)).min(COMPRESSION_RATE).max(rate);
-        Route::new(Link {
+        Distance::new(Link {
             outbound: faster(self.link.outbound),
             inbound: faster(self.link.inbound),
             ..self.link
@@ -126,10 +126,10 @@ pub fn serving(processes: f64, traffic: &Traffic) -> f64 {
 
 /// Seconds that it takes to move a process with `memory` bytes between two hosts; `None` is home. Memory passes through
 /// home, so the slower link limits it.
-pub fn moving(memory: u64, from: Option<Route>, to: Option<Route>) -> f64 {
+pub fn moving(memory: u64, from: Option<Distance>, to: Option<Distance>) -> f64 {
     let legs = [
-        from.map(|route| (route.link.round_trip, route.link.inbound)),
-        to.map(|route| (route.link.round_trip, route.link.outbound)),
+        from.map(|distance| (distance.link.round_trip, distance.link.inbound)),
+        to.map(|distance| (distance.link.round_trip, distance.link.outbound)),
     ];
     let legs = legs.iter().flatten();
     let round_trip: f64 = legs.clone().map(|(round_trip, _)| round_trip).sum();
@@ -148,18 +148,21 @@ mod tests {
 
     #[test]
     fn each_direction_of_a_link_counts_for_what_travels_in_it() {
-        let route = Route::new(Link {
+        let distance = Distance::new(Link {
             inbound: 1e6,
             ..Link::new(0.0, 800.0)
         });
-        assert_eq!(moving(100_000_000, None, Some(route)), MOVE + 1.0);
-        assert_eq!(moving(100_000_000, Some(route), None), MOVE + 100.0);
-        assert_eq!(moving(100_000_000, Some(route), Some(route)), MOVE + 100.0);
+        assert_eq!(moving(100_000_000, None, Some(distance)), MOVE + 1.0);
+        assert_eq!(moving(100_000_000, Some(distance), None), MOVE + 100.0);
+        assert_eq!(
+            moving(100_000_000, Some(distance), Some(distance)),
+            MOVE + 100.0
+        );
         let traffic = Traffic {
             round_trips: 0.0,
             outbound: 1e8,
             inbound: 2e6,
         };
-        assert_eq!(route.waiting(&traffic), 3.0);
+        assert_eq!(distance.waiting(&traffic), 3.0);
     }
 }

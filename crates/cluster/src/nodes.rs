@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::choice::Options;
-use crate::distance::{RUNTIME, Route};
+use crate::distance::{Distance, RUNTIME};
 use crate::learned::PROGRAMS_MAX;
 use crate::link::Link;
 use crate::load::{Load, NodeId};
@@ -331,14 +331,14 @@ impl Nodes {
         }
     }
 
-    /// The route from home to `node`; `None` for home itself.
-    pub(crate) fn route(&self, node: NodeId) -> Option<Route> {
+    /// The distance from home to `node`; `None` for home itself.
+    pub(crate) fn distance(&self, node: NodeId) -> Option<Distance> {
         let host = self.all.get(&node).filter(|_| node != self.home)?;
-        Some(Route::new(host.offer.link))
+        Some(Distance::new(host.offer.link))
     }
 
-    pub(crate) fn best_route(&self) -> Option<Route> {
-        self.best_link.map(Route::new)
+    pub(crate) fn best_route(&self) -> Option<Distance> {
+        self.best_link.map(Distance::new)
     }
 
     /// Cores of home that one busy core of a host takes.

@@ -199,7 +199,7 @@ fn running_of(quota: &Quota) -> u32 {
     running.count() as u32
 }
 
-/// Cores of which speed have the time of `given` cores of this speed.
+/// Rounds a share of `given` cores up to whole cores. Returns their number, and the speed at which they do the same work.
 fn in_whole_cores(given: f64, speed: f64) -> (u16, f64) {
     let cores = given.ceil().clamp(1.0, f64::from(u16::MAX));
     (cores as u16, speed * given / cores)

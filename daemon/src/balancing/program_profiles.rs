@@ -20,7 +20,7 @@ const KEEP_EVERY: Duration = Duration::from_secs(10);
 
 /// Storage of the learned needs in a file.
 #[derive(Debug)]
-pub(crate) struct Keeper {
+pub(crate) struct ProfileFile {
     /// Its number of changes when it was written last; `None`: it is written no more.
     written: Option<u64>,
     /// Whether the last attempt has failed; logged once.
@@ -94,10 +94,10 @@ pub(crate) fn stop(daemon: &Daemon) {
     lock(&daemon.keeper).written = None;
 }
 
-impl Keeper {
+impl ProfileFile {
     /// For needs that have just been read.
-    pub(crate) fn new(learned: &Learned) -> Keeper {
-        Keeper {
+    pub(crate) fn new(learned: &Learned) -> ProfileFile {
+        ProfileFile {
             written: Some(learned.changes()),
             has_failed: false,
         }
@@ -158,7 +158,7 @@ mod tests {
             (0, None),
             "there is no file yet"
         );
-        let mut keeper = Keeper::new(&learned);
+        let mut keeper = ProfileFile::new(&learned);
         let learned = Mutex::new(some());
         assert_eq!(keeper.keep(&learned, &state), None);
         let (again, said) = load(&state);
@@ -208,7 +208,7 @@ mod tests {
         // No file can take the place of a directory.
         fs::create_dir(&path).unwrap();
         let learned = Mutex::new(some());
-        let mut keeper = Keeper::new(&Learned::default());
+        let mut keeper = ProfileFile::new(&Learned::default());
         let said = keeper.keep(&learned, &state).unwrap();
         assert!(said.contains("cannot be saved: write "), "{said}");
         assert_eq!(keeper.keep(&learned, &state), None, "it was said");

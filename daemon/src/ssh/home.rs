@@ -106,14 +106,14 @@ enum Status {
     Connecting,
     /// The same, after it has lost its turn.
     Slow,
-    Up(Route),
+    Up(Reach),
     /// For this reason.
     Down(String),
 }
 
 /// How a job and a host reach each other.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Route {
+pub(crate) struct Reach {
     pub(crate) round_trip: Duration,
     /// Home's address, if the host's sshd sees that: then lanes may get by without the tunnel.
     pub(crate) direct: Option<IpAddr>,
@@ -249,11 +249,11 @@ fn hosts_of(daemon: &Daemon) -> &Hosts {
 }
 
 impl Hosts {
-    pub(crate) fn route(&self, name: &str) -> Route {
+    pub(crate) fn reach(&self, name: &str) -> Reach {
         let host = self.all.iter().find(|host| host.name == name);
         match host.map(|host| lock(&host.status).clone()) {
-            Some(Status::Up(route)) => route,
-            _ => Route::default(),
+            Some(Status::Up(reach)) => reach,
+            _ => Reach::default(),
         }
     }
 

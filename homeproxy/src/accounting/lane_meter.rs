@@ -16,12 +16,12 @@ use syscalls::row::Arg;
 use syscalls::wire::WireCall;
 
 use crate::accounting::fact::Fact;
-use crate::accounting::journal::Journal;
+use crate::accounting::ledger::Ledger;
 use crate::accounting::waits::{FILE_COPY, INTERNAL, Target, Wait};
 
 /// The meter of one lane. It does nothing unless a report or a timeline was asked for.
 pub(crate) struct LaneMeter<'a> {
-    journal: Option<&'a Journal>,
+    ledger: Option<&'a Ledger>,
     node: u32,
     /// Arrival of the frame that is being served.
     arrived: Instant,
@@ -41,9 +41,9 @@ struct Request {
 
 impl<'a> LaneMeter<'a> {
     /// Makes the meter for a lane of the host on `node`.
-    pub(crate) fn new(journal: &'a Journal, node: u32) -> LaneMeter<'a> {
+    pub(crate) fn new(ledger: &'a Ledger, node: u32) -> LaneMeter<'a> {
         LaneMeter {
-            journal: journal.times_waits_on(node).then_some(journal),
+            ledger: ledger.times_waits_on(node).then_some(ledger),
             node,
             arrived: Instant::now(),
             held_up: Duration::ZERO,
@@ -53,7 +53,7 @@ impl<'a> LaneMeter<'a> {
 
     /// Notes the arrival of a frame for thread `tid`.
     pub(crate) fn begin(&mut self, frame: &Frame<'_>, tid: i32) {
-        if self.journal.is_none() {
+        if self.ledger.is_none() {
             return;
         }
         self.arrived = Instant::now();
@@ -70,15 +70,15 @@ impl<'a> LaneMeter<'a> {
 
     /// Counts the call in that frame. Call this before it is executed: it may close its descriptor.
     pub(crate) fn call(&mut self, call: &WireCall<'_>, tid: i32) {
-        if self.journal.is_some() {
+        if self.ledger.is_some() {
             let name = syscalls::row(call.nr).map_or(INTERNAL, |row| row.name);
             self.count(tid, name, of_call(call, tid).unwrap_or(Target::None));
         }
     }
 
     fn count(&mut self, tid: i32, call: &'static str, target: Target) {
-        if let Some(journal) = self.journal {
-            journal.record(tid, Fact::RoundTrip { call });
+        if let Some(ledger) = self.ledger {
+            ledger.record(tid, Fact::RoundTrip { call });
         }
         self.request = Some(Request {
             tid,
@@ -91,7 +91,7 @@ impl<'a> LaneMeter<'a> {
 
     /// Notes that the next request has been held up `since` then, while the deputy caught up.
     pub(crate) fn held_up(&mut self, since: Instant) {
-        if self.journal.is_some() {
+        if self.ledger.is_some() {
             self.held_up += since.elapsed();
         }
     }
@@ -105,8 +105,8 @@ impl<'a> LaneMeter<'a> {
 
     /// Records the waits that the host reports. `tid`: the lane's present thread.
     pub(crate) fn waited(&mut self, waited: Waited, tid: Option<i32>) {
-        let Some(journal) = self.journal else { return };
-        let record = |wait: &Wait, ago_us| journal.record(wait.tid, Fact::Waited { wait, ago_us });
+        let Some(ledger) = self.ledger else { return };
+        let record = |wait: &Wait, ago_us| ledger.record(wait.tid, Fact::Waited { wait, ago_us });
         if let Some(answer_us) = waited.answer_us
             && let Some(request) = self.request.take()
         {

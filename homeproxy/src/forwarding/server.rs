@@ -102,7 +102,7 @@ pub(crate) fn serve(
         ask: None,
         objects_told: 0,
         updates_told: 0,
-        meter: LaneMeter::new(&job.journal, host.node),
+        meter: LaneMeter::new(&job.ledger, host.node),
     };
     // A guest that has just got an answer may make the next call at once.
     let mut patience = Patience::new(PERHAPS);

@@ -110,7 +110,7 @@ fn complete(
         return Err(PagesError::Malformed("another frame than the last one"));
     }
     if job.memory.give_up(deputy) {
-        job.journal.record(deputy.pid, Fact::Complete);
+        job.ledger.record(deputy.pid, Fact::Complete);
         sender.begin();
         sender.send(Kind::Complete, 0)?;
     }

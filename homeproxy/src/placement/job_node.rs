@@ -13,7 +13,7 @@ use reasons::Reason;
 use sys::thread::SMALL_STACK_BYTES;
 
 use crate::accounting::fact::Fact;
-use crate::accounting::journal::Journal;
+use crate::accounting::ledger::Ledger;
 use crate::accounting::narrator::Narrator;
 use crate::hosts::Host;
 use crate::hosts::Hosts;
@@ -34,7 +34,7 @@ pub(super) fn takes_back(setup: &Setup) -> bool {
 pub(super) struct JobNode {
     setup: Arc<Setup>,
     hosts: Arc<Hosts>,
-    journal: Arc<Journal>,
+    ledger: Arc<Ledger>,
     narrator: Arc<Narrator>,
     inbox: Arc<Inbox>,
     launcher: Launcher,
@@ -49,7 +49,7 @@ impl JobNode {
         JobNode {
             setup: Arc::clone(&job.setup),
             hosts: Arc::clone(&job.hosts),
-            journal: Arc::clone(&job.journal),
+            ledger: Arc::clone(&job.ledger),
             narrator: Arc::clone(&job.narrator),
             inbox: Arc::clone(&job.inbox),
             launcher: Launcher::of(job),
@@ -82,7 +82,7 @@ impl JobNode {
             .host()
             .and_then(|host| core.migrate(pid, &Destination::Host(host)))
         {
-            self.journal.record(pid, Fact::Refused { reason: &why });
+            self.ledger.record(pid, Fact::Refused { reason: &why });
         }
     }
 

@@ -232,7 +232,7 @@ impl Placement {
                 Stage::Ready => match self.begin_move(core, pid) {
                     Ok(()) => continue,
                     Err(why) => {
-                        self.journal.record(pid, Fact::Refused { reason: &why });
+                        self.ledger.record(pid, Fact::Refused { reason: &why });
                         Some(Err(why))
                     }
                 },

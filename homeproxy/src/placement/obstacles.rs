@@ -39,7 +39,7 @@ impl Placement {
         let cause = || {
             let why = match capture::may_leave(pid, self.accounts.counts(pid)) {
                 Err(ImageError::Stays { reason, .. }) => reason,
-                _ => self.journal.stay(pid)?.refused?,
+                _ => self.ledger.stay(pid)?.refused?,
             };
             if matches!(why, Reason::IsInit | Reason::Sharer(1, _)) {
                 self.obstacles.add(Obstacle::ProcessOne);

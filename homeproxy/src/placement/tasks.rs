@@ -272,7 +272,7 @@ impl Placement {
         self.narrator
             .say_of(pid, || format!("stays at home: {why}"));
         let name = sys::proc_text::read(format!("/proc/{pid}/comm")).unwrap_or_default();
-        self.journal.record(
+        self.ledger.record(
             pid,
             Fact::NoTask {
                 name: name.trim_end(),
@@ -412,9 +412,9 @@ impl Placement {
             .map(|tasks| tasks.executables.remove(&pid));
         let spent = Spent::of_rusage(used.usage);
         self.accounts.used(pid, spent);
-        self.journal
+        self.ledger
             .record(pid, Fact::Computed { node, used: spent });
-        self.journal.record(pid, Fact::TaskEnded(used));
+        self.ledger.record(pid, Fact::TaskEnded(used));
         let usage = Usage {
             cpu: spent.total_ns() as f64 / 1e9,
             memory: spent.counts.peak_bytes,

@@ -148,7 +148,7 @@ impl Usher {
             let memory = meter
                 .or_insert_with(|| Meter::of_part(limit))
                 .measure(&processes);
-            self.job.journal.record(
+            self.job.ledger.record(
                 self.job.setup.target,
                 Fact::Memory {
                     node: number,

@@ -11,7 +11,7 @@ use protocol::messages::shared_objects::{FromHome, is_watchable};
 use reasons::Reason;
 use sys::thread::lock;
 
-use super::object::{Keeper, Object, Origin, State};
+use super::object::{Location, Object, Origin, State};
 use super::outsiders;
 use super::{BYTES_MAX, FILES_MAX, Mapper, SharedFiles, Wanted, link_to, open_again, unshareable};
 use crate::file_facts::file_systems::{has_room_for_holes, is_local};
@@ -89,8 +89,8 @@ impl SharedFiles {
         if by.is_apart {
             return self.add_paged(wanted, (contents, origin), is_written, by);
         }
-        let keeper = Keeper::Host(Arc::clone(by.host));
-        let object = Object::new(contents, is_written, origin, keeper);
+        let location = Location::Host(Arc::clone(by.host));
+        let object = Object::new(contents, is_written, origin, location);
         let number = lock(&self.state).add(wanted, 0, |_| object);
         self.admit(number, by);
         Ok(number)

@@ -40,7 +40,7 @@ pub(crate) struct Object {
     pub(crate) copy: ObjectCopy,
     pub(crate) is_written: bool,
     pub(crate) origin: Origin,
-    pub(crate) keeper: Keeper,
+    pub(crate) location: Location,
     /// Processes that may have it mapped.
     pub(crate) by: BTreeSet<i32>,
     pub(crate) rollback: Rollback,
@@ -68,7 +68,7 @@ pub(crate) struct Object {
 }
 
 /// Where guests have the contents of an object.
-pub(crate) enum Keeper {
+pub(crate) enum Location {
     /// This host has a copy of all of it.
     Host(Arc<Host>),
     /// Any host may have pages of it.
@@ -280,13 +280,13 @@ impl Object {
         contents: Contents,
         is_written: bool,
         origin: Origin,
-        keeper: Keeper,
+        location: Location,
     ) -> Object {
         Object {
             copy: ObjectCopy::new(contents),
             is_written,
             origin,
-            keeper,
+            location,
             by: BTreeSet::new(),
             rollback: Rollback::default(),
             shared_at: 0,
@@ -316,9 +316,9 @@ impl Object {
 
     /// The host that has a copy of it; `None`: it is paged.
     pub(crate) fn host(&self) -> Option<&Arc<Host>> {
-        match &self.keeper {
-            Keeper::Host(host) => Some(host),
-            Keeper::Pages(_) => None,
+        match &self.location {
+            Location::Host(host) => Some(host),
+            Location::Pages(_) => None,
         }
     }
 
@@ -329,9 +329,9 @@ impl Object {
 
     /// Its state as a paged object, if it is one.
     pub(crate) fn paged(&mut self) -> Option<&mut Paged> {
-        match &mut self.keeper {
-            Keeper::Host(_) => None,
-            Keeper::Pages(paged) => Some(paged),
+        match &mut self.location {
+            Location::Host(_) => None,
+            Location::Pages(paged) => Some(paged),
         }
     }
 

@@ -17,7 +17,7 @@ use reasons::Reason;
 use sys::maps::MappedInode;
 use sys::thread::{SMALL_STACK_BYTES, lock};
 
-use super::object::{Keeper, Object, Origin, Reach, State};
+use super::object::{Location, Object, Origin, Reach, State};
 use super::other_users::{Watch, unwatchable};
 use super::{Mapper, SharedFiles, Wanted, link_to};
 use crate::coherence::Coherence;
@@ -102,7 +102,7 @@ impl SharedFiles {
                 visited: watch.as_ref().map(|_| Instant::now()),
                 watch,
             };
-            let mut object = Object::new(contents, is_written, origin, Keeper::Pages(paged));
+            let mut object = Object::new(contents, is_written, origin, Location::Pages(paged));
             object.by.insert(by.pid);
             object.is_to_settle = true;
             object

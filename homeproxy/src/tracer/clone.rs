@@ -130,7 +130,7 @@ impl Tracer {
         let parent = self.process_of(parent);
         self.tell(Event::Born { pid: child, parent });
         self.job.accounts.born(child, parent);
-        self.job.journal.record(
+        self.job.ledger.record(
             child,
             Fact::Born {
                 parent: Some(parent),

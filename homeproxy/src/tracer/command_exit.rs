@@ -141,7 +141,7 @@ impl Tracer {
 
     /// Has the statistics of the command written, which ends with `status`.
     pub(super) fn report(&mut self, status: i32) {
-        self.job.journal.sample_cpu_time(self.command);
+        self.job.ledger.sample_cpu_time(self.command);
         self.ask(Question::Report(status));
     }
 }

@@ -35,7 +35,7 @@ impl Tracer {
             }
             return false;
         }
-        self.job.journal.record(pid, Fact::Released);
+        self.job.ledger.record(pid, Fact::Released);
         if self
             .processes
             .get(pid)
@@ -93,7 +93,7 @@ impl Tracer {
         self.cancel_stop(pid, &why);
         self.cancel_precopy_out(pid);
         self.stayed(pid, why.clone());
-        self.job.journal.record(pid, Fact::Released);
+        self.job.ledger.record(pid, Fact::Released);
         self.processes.enter(pid, Phase::Detaching, why);
         for tid in self.processes.threads_of(pid) {
             self.ask_to_stop(tid);

@@ -196,7 +196,7 @@ impl Tracer {
             Err(error) => {
                 let reason = &error.reason();
                 if !matches!(reason, Reason::IsTask(_)) {
-                    self.job.journal.record(pid, Fact::Stays { reason });
+                    self.job.ledger.record(pid, Fact::Stays { reason });
                 }
                 self.job.mapped.release_of(pid);
                 self.job.mapped.shared.runs_at_home(pid);
@@ -214,7 +214,7 @@ impl Tracer {
                     }
                 }
                 if imports.leak_check && self.job.debuggers.checks_leaks(pid) {
-                    self.job.journal.record(pid, Fact::Released);
+                    self.job.ledger.record(pid, Fact::Released);
                     self.forget(pid);
                     return ptrace::detach(pid, 0);
                 }
@@ -316,7 +316,7 @@ impl Tracer {
         let delegable = self.delegable(pid, &[], told.is_restricted);
         told.put(&mut image);
         self.job.accounts.executed(&mut image);
-        self.job.journal.record(
+        self.job.ledger.record(
             pid,
             Fact::Placed {
                 node: host.node,

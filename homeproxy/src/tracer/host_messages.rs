@@ -80,7 +80,7 @@ impl Tracer {
                     counts,
                 };
                 self.job.accounts.used(pid, used);
-                self.job.journal.record(
+                self.job.ledger.record(
                     pid,
                     Fact::Computed {
                         node: host.node,

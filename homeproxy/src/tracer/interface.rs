@@ -126,8 +126,8 @@ impl Core {
         file: &[u8],
         call: &Invocation,
     ) -> Result<(), Reason> {
-        let journal = &self.0.job.journal;
-        journal.record(
+        let ledger = &self.0.job.ledger;
+        ledger.record(
             program.pid,
             Fact::Placed {
                 node,
@@ -135,7 +135,7 @@ impl Core {
             },
         );
         image::inject::execute(program.pid, file, call).map_err(|error| error.reason())?;
-        journal.record(program.pid, Fact::Running);
+        ledger.record(program.pid, Fact::Running);
         Ok(())
     }
 

@@ -56,7 +56,7 @@ impl Tracer {
             self.job
                 .accounts
                 .count(pid, process.no_new_privileges || is_inherited);
-            self.job.journal.record(
+            self.job.ledger.record(
                 pid,
                 Fact::Stays {
                     reason: &Reason::Restarted,

@@ -29,7 +29,7 @@ impl Tracer {
     /// Prepares for reaping a `child`, whereupon the kernel drops its CPU time and signals its parent.
     pub(super) fn before_reaping(&mut self, child: i32) {
         if self.processes.get(child).is_some() {
-            self.job.journal.sample_cpu_time(child);
+            self.job.ledger.sample_cpu_time(child);
             self.observe_waits(kin::parent(child), THREADS_MAX);
         }
     }

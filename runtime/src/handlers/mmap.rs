@@ -22,7 +22,7 @@ use crate::call::{Syscall, Verdict};
 use crate::coherence::spaces::Change;
 use crate::files::contents;
 use crate::forwarding::worker::Worker;
-use crate::guest::{Attachment, Task, Thread};
+use crate::guest::{Attachment, Chore, Thread};
 use crate::handlers::segments;
 use crate::inbox::Decision;
 use crate::lanes::client::Described;
@@ -140,7 +140,7 @@ fn map_file(worker: &mut Worker, call: Syscall) -> Result<Verdict, Verdict> {
         worker
             .supervisor
             .inbox
-            .run_behind_call(thread, Task::WatchWrites);
+            .run_behind_call(thread, Chore::WatchWrites);
     }
     Ok(Verdict::Native)
 }

@@ -14,7 +14,7 @@ use crate::call::{Syscall, Verdict};
 use crate::clone::Birth;
 use crate::coherence::spaces::Apart;
 use crate::forwarding::worker::Worker;
-use crate::guest::{Task, Thread};
+use crate::guest::{Chore, Thread};
 
 /// Bytes behind a pointer that the kernel may use, unless the call has a length: more than `struct rusage`.
 const POINTED_BYTES: u64 = 256;
@@ -131,7 +131,7 @@ fn remap(worker: &Worker, thread: &Thread, apart: &Apart) -> Verdict {
     match worker
         .supervisor
         .inbox
-        .run_behind_call(thread, Task::Remap(apart.begin_change()))
+        .run_behind_call(thread, Chore::Remap(apart.begin_change()))
     {
         true => Verdict::Native,
         false => Verdict::Gone,

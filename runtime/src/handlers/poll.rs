@@ -16,7 +16,7 @@ use syscalls::row::Row;
 use super::paged_memory;
 use crate::call::{Syscall, Verdict};
 use crate::forwarding::worker::{Request, Worker};
-use crate::guest::{Task, TemporaryMask, Thread};
+use crate::guest::{Chore, TemporaryMask, Thread};
 use crate::guest_memory::BodyMemory;
 use crate::signalling;
 
@@ -181,7 +181,7 @@ fn finish(
     if !worker
         .supervisor
         .inbox
-        .run_behind_call(thread, Task::Suspend(temporary))
+        .run_behind_call(thread, Chore::Suspend(temporary))
     {
         return Verdict::Gone;
     }

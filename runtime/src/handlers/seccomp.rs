@@ -9,7 +9,7 @@ use syscalls::memory::GuestMemory;
 
 use crate::call::{Syscall, Verdict};
 use crate::forwarding::worker::Worker;
-use crate::guest::{Task, Thread};
+use crate::guest::{Chore, Thread};
 use crate::guest_memory::{Literal, OWN};
 use crate::own_calls::{ACTION_KNOWN, LISTENER_SIZES, NOTE_FILTER};
 
@@ -76,7 +76,7 @@ pub(super) fn install(
     if !worker
         .supervisor
         .inbox
-        .run_behind_call(thread, Task::Install(filter))
+        .run_behind_call(thread, Chore::Install(filter))
     {
         return Verdict::Gone;
     }

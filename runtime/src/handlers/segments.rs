@@ -13,7 +13,7 @@ use syscalls::memory::GuestMemory;
 
 use crate::call::{Syscall, Verdict};
 use crate::forwarding::worker::Worker;
-use crate::guest::{Attachment, Task, Thread};
+use crate::guest::{Attachment, Chore, Thread};
 use crate::guest_memory::page_stage::Stage;
 use crate::handlers::mmap::{ask, begin_change, object_file};
 use crate::host_tid::HostTid;
@@ -157,9 +157,9 @@ fn attachments(worker: &Worker, outer: HostTid, id: Option<i32>) -> Vec<(u64, (u
 
 /// Leaves the rest to the tracer, which gives the thread the result before it runs.
 pub(super) fn finish(worker: &Worker, thread: &Arc<Thread>, attachment: Attachment) -> Verdict {
-    thread.tasks.add(Task::Attach(attachment));
+    thread.chores.add(Chore::Attach(attachment));
     if let Some(apart) = thread.process.memory.apart() {
-        thread.tasks.add(Task::Remap(apart.begin_change()));
+        thread.chores.add(Chore::Remap(apart.begin_change()));
     }
     match worker.supervisor.inbox.stop_behind_call(thread) {
         true => Verdict::Answer(0),

@@ -12,7 +12,7 @@ use syscalls::GuestMemory;
 
 use crate::call::{Syscall, Verdict};
 use crate::forwarding::worker::Worker;
-use crate::guest::{Task, Thread};
+use crate::guest::{Chore, Thread};
 use crate::signals::{self, Disposition};
 
 /// Interval of checks: a signal may also come from the kernel here, as that of a timer of CPU time.
@@ -46,7 +46,7 @@ pub(super) fn wait(worker: &mut Worker, call: Syscall) -> Verdict {
         && !worker
             .supervisor
             .inbox
-            .run_behind_call(thread, Task::GiveDetails(info_at))
+            .run_behind_call(thread, Chore::GiveDetails(info_at))
     {
         return Verdict::Gone;
     }

@@ -24,7 +24,7 @@ use super::resume::Resume;
 use super::{Result, Tracer};
 use crate::call::trace;
 use crate::clone::{Birth, CloneError};
-use crate::guest::{Task, Thread};
+use crate::guest::{Chore, Thread};
 use crate::guest_memory::BodyMemory;
 use crate::guest_memory::page_stage::Stage;
 use crate::handlers::{paged_memory, pinning};
@@ -60,7 +60,7 @@ impl Tracer {
         };
         if birth.shares_descriptors_with_process() && !thread.process.files.is_guarded() {
             // The child may get high descriptors by calls of the parent, and the other way round.
-            thread.tasks.add(Task::Guard);
+            thread.chores.add(Chore::Guard);
             return self.repeat_call(outer, regs);
         }
         if !birth.shares_memory()

@@ -59,14 +59,14 @@ impl Tracer {
         }
     }
 
-    /// Whether a thread has tasks for the tracer, is suspended in vain, or its body is recalled or frozen.
+    /// Whether a thread has chores for the tracer, is suspended in vain, or its body is recalled or frozen.
     pub(super) fn owes_stop(&self, outer: HostTid) -> bool {
         let Some(thread) = self.thread(outer) else {
             return false;
         };
         let process = &thread.process;
         let is_held = |body: &Body| body.departure.held.contains_key(&outer);
-        !thread.tasks.is_empty()
+        !thread.chores.is_empty()
             || self.suspensions.is_in_vain(outer)
             || process.is_leaving() && !self.bodies.get(&process.pid).is_some_and(is_held)
             || self.frozen.has(process.body)

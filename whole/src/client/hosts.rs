@@ -19,7 +19,7 @@ use super::room::Room;
 use super::starting::Starting;
 use crate::shared::job::Spec;
 use crate::shared::requests::{self, Request, Use};
-use crate::shared::setup::{Intent, Route, Way};
+use crate::shared::setup::{Access, Intent, Way};
 use crate::shared::view::{self, View};
 use crate::shared::{detached, local};
 
@@ -50,7 +50,7 @@ pub(super) fn connect(options: &Options, job: &Spec) -> anyhow::Result<Choice> {
         [host] => on_host(options, job, (host, "ssh"), || {
             let (held, status) = log_in(options, hosts)?;
             Ok((
-                route(options, &status, Way::Ssh(held.name.clone())),
+                access(options, &status, Way::Ssh(held.name.clone())),
                 Some(held),
             ))
         }),
@@ -67,20 +67,20 @@ pub(super) fn connect(options: &Options, job: &Spec) -> anyhow::Result<Choice> {
                 .map_or((Way::Cluster, "cluster"), |name| (Way::Ssh(name), "ssh"));
             on_host(options, job, (host, kind), || {
                 Ok((
-                    route(options, &Client::of_job(way.daemon())?.status()?, way),
+                    access(options, &Client::of_job(way.daemon())?.status()?, way),
                     None,
                 ))
             })
         }
         Wanted::Embedded(node) => {
-            let route = Route {
+            let access = Access {
                 way: Way::Embedded,
                 home: HOME_NODE.to_string(),
                 cluster: None,
                 timeout_s: options.timeout_s,
             };
             on_host(options, job, (&node.to_string(), "embedded"), || {
-                Ok((route, None))
+                Ok((access, None))
             })
         }
         Wanted::Named(name) if node::ssh_hosts::listed()?.contains(name) => {
@@ -111,7 +111,7 @@ pub(super) fn connect(options: &Options, job: &Spec) -> anyhow::Result<Choice> {
                 "--whole on {name}: it is drained (`mosctl undrain` there ends that)"
             );
             on_host(options, job, (name, "cluster"), || {
-                Ok((route(options, &status, Way::Cluster), None))
+                Ok((access(options, &status, Way::Cluster), None))
             })
         }
         Wanted::Usual => match &node::ssh_hosts::listed()?[..] {
@@ -130,9 +130,9 @@ pub(super) fn connect(options: &Options, job: &Spec) -> anyhow::Result<Choice> {
     }
 }
 
-fn route(options: &Options, status: &Status, way: Way) -> Route {
+fn access(options: &Options, status: &Status, way: Way) -> Access {
     let own = status.nodes.iter().find(|node| node.name == status.name);
-    Route {
+    Access {
         way,
         home: status.name.clone(),
         cluster: own.map(|own| own.key.clone()),
@@ -168,12 +168,12 @@ pub(super) fn log_in(options: &Options, hosts: &[String]) -> anyhow::Result<(Hel
     Ok((held, status))
 }
 
-/// Joins the container on a `host`, or starts one. Jobs that start at once `prepare` its route once.
+/// Joins the container on a `host`, or starts one. Jobs that start at once `prepare` its access once.
 fn on_host(
     options: &Options,
     job: &Spec,
     (host, way): (&str, &str),
-    prepare: impl FnOnce() -> anyhow::Result<(Route, Option<Held>)>,
+    prepare: impl FnOnce() -> anyhow::Result<(Access, Option<Held>)>,
 ) -> anyhow::Result<Choice> {
     let deputy = match existing(options, host, way)? {
         Some((deputy, _)) => deputy,
@@ -225,7 +225,7 @@ fn among(
     for (Room { jobs_max, .. }, host) in rooms {
         let start = || {
             start_or_join(options, job, &host, kind, || {
-                Ok((route(options, &status, way.clone()), None))
+                Ok((access(options, &status, way.clone()), None))
             })
         };
         match containers
@@ -312,13 +312,13 @@ fn existing(options: &Options, host: &str, way: &str) -> anyhow::Result<Option<(
         .find_map(|name| join(options, name)))
 }
 
-/// Starts a deputy with the route that `prepare` returns, unless another job has just done so.
+/// Starts a deputy with the access that `prepare` returns, unless another job has just done so.
 fn start_or_join(
     options: &Options,
     job: &Spec,
     host: &str,
     way: &str,
-    prepare: impl FnOnce() -> anyhow::Result<(Route, Option<Held>)>,
+    prepare: impl FnOnce() -> anyhow::Result<(Access, Option<Held>)>,
 ) -> anyhow::Result<UnixStream> {
     // Other users can see the usual names, and take them.
     let unique = to_hex(&random_bytes()?);
@@ -342,7 +342,7 @@ fn start_or_join(
         let of_host = |error| anyhow!("--whole on {host}: {error:#}");
         let starting = Starting::new(&intent, listener).map_err(of_host)?;
         let prepared = prepare();
-        let started = starting.finish(prepared.as_ref().ok().map(|(route, _)| route));
+        let started = starting.finish(prepared.as_ref().ok().map(|(access, _)| access));
         prepared.and(started.map_err(of_host))?;
         return Ok(deputy);
     }

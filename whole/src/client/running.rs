@@ -17,7 +17,7 @@ use super::terminal::Terminal;
 use crate::shared::console::{Console, FOR_PARENT, FromLeader, ToLeader};
 use crate::shared::job::{NOT_WRITTEN, Work};
 use crate::shared::requests::{self, Outcome, Reply, Request, Started};
-use crate::shared::{journal, local, threads, untold, view};
+use crate::shared::{dirty_list, local, threads, untold, view};
 
 /// The signals that end a job whose host is silent.
 const ENDING: [i32; 4] = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM];
@@ -35,7 +35,7 @@ pub(super) struct Job {
     waits: Waits,
     pub(super) started: Started,
     /// The files that the deputy is writing.
-    journal: File,
+    dirty_list: File,
     is_task: bool,
     /// Whether anything of it has reached home, or it has got a signal or input.
     pub(super) has_arrived: bool,
@@ -81,9 +81,9 @@ impl Job {
         let files = Vec::from_iter(files.chain(shared_memory.as_ref().map(AsFd::as_fd)));
         // From here on a signal may be meant for a handler of the job.
         let blocked = sys::signal_sets::block(signals::CAUGHT);
-        if let Ok((Reply::Started(started), mut journal)) =
+        if let Ok((Reply::Started(started), mut dirty_list)) =
             local::send(&deputy, &request, &files).and_then(|()| await_start(&deputy, blocked))
-            && let Some(journal) = journal.pop()
+            && let Some(dirty_list) = dirty_list.pop()
         {
             return Ok(Some(Job {
                 deputy: Some(deputy),
@@ -92,7 +92,7 @@ impl Job {
                 terminal: None,
                 waits: Waits::new(options, &started.host),
                 started,
-                journal: journal.into(),
+                dirty_list: dirty_list.into(),
                 is_task: options.work == Work::Task,
                 has_arrived: false,
                 ignored: inheritance.spec.ignored,
@@ -334,8 +334,8 @@ impl Job {
                 "the job has ended with its deputy here, and its latest changes of files may be missing: {}",
                 self.started.how_to_fetch
             )]);
-            untold::say(&untold::incomplete(&journal::repair(
-                &self.journal,
+            untold::say(&untold::incomplete(&dirty_list::repair(
+                &self.dirty_list,
                 "/".as_ref(),
             )));
         }

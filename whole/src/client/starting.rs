@@ -9,9 +9,9 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 
 use crate::shared::local;
-use crate::shared::setup::{DEPUTY, Intent, Route};
+use crate::shared::setup::{Access, DEPUTY, Intent};
 
-/// A deputy that waits for its route.
+/// A deputy that waits for its access.
 pub(super) struct Starting {
     socket: UnixStream,
     errors: PipeReader,
@@ -41,10 +41,10 @@ impl Starting {
         Ok(Starting { socket, errors })
     }
 
-    /// Returns when the container is ready. Without a `route` the deputy ends.
-    pub(super) fn finish(mut self, route: Option<&Route>) -> anyhow::Result<()> {
+    /// Returns when the container is ready. Without an `access` the deputy ends.
+    pub(super) fn finish(mut self, access: Option<&Access>) -> anyhow::Result<()> {
         // If it has ended, its errors say why.
-        let _ = route.map(|route| local::send(&self.socket, route, &[]));
+        let _ = access.map(|access| local::send(&self.socket, access, &[]));
         drop(self.socket);
         let mut why = String::new();
         self.errors

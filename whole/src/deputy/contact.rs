@@ -66,8 +66,8 @@ pub(super) fn follow(deputy: &Arc<Deputy>, lanes: &[Closer]) {
 }
 
 fn follow_while_busy(deputy: &Deputy, lanes: &[Closer]) -> Option<Loss> {
-    let (setup, daemon) = (&deputy.setup, deputy.setup.route.way.daemon());
-    let mut contact = Contact::new(setup.route.timeout_s.map(Duration::from_secs));
+    let (setup, daemon) = (&deputy.setup, deputy.setup.access.way.daemon());
+    let mut contact = Contact::new(setup.access.timeout_s.map(Duration::from_secs));
     let mut probe = Probe::new(daemon, &setup.host);
     let (felt, reminded) = (Instant::now(), Instant::now());
     let mut pulse = Pulse {
@@ -92,7 +92,7 @@ fn follow_while_busy(deputy: &Deputy, lanes: &[Closer]) -> Option<Loss> {
             has_tunnel: daemon.is_some(),
             uses_tunnel: lanes.iter().any(Closer::is_loopback),
         };
-        let mut sample = probe.sample(ways, (setup.route.way != Way::Embedded).then_some(runtime));
+        let mut sample = probe.sample(ways, (setup.access.way != Way::Embedded).then_some(runtime));
         sample.stake = Stake::Processes;
         if let Some(line) = probe.take_approval() {
             deputy.change(|state| state.link.approval = Some(line));

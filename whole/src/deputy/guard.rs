@@ -6,10 +6,10 @@ use std::path::PathBuf;
 
 use sys::process::{self, Side};
 
-use crate::shared::{journal, untold};
+use crate::shared::{dirty_list, untold};
 
 /// Starts the guard, which removes these `directories`. Returns a pipe for lines that no job has told. Call it before there are threads.
-pub(super) fn start(journal: &File, directories: &[PathBuf]) -> io::Result<PipeWriter> {
+pub(super) fn start(dirty_list: &File, directories: &[PathBuf]) -> io::Result<PipeWriter> {
     let (mut reader, writer) = io::pipe()?;
     if let Side::Parent(_) = process::fork()? {
         return Ok(writer);
@@ -25,7 +25,7 @@ pub(super) fn start(journal: &File, directories: &[PathBuf]) -> io::Result<PipeW
         if reader.read_to_end(&mut lines).is_ok_and(|bytes| bytes > 0) {
             untold::leave(&lines);
         }
-        journal::repair(journal, "/".as_ref());
+        dirty_list::repair(dirty_list, "/".as_ref());
     });
     process::exit_now(0)
 }

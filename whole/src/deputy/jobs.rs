@@ -274,7 +274,7 @@ fn start(
                 made: std::mem::take(&mut state.container.made),
                 ..ready
             }),
-            &[deputy.journal.as_fd()],
+            &[deputy.dirty_list.as_fd()],
         )?;
         // Their input waits for the same lock, and so follows the job.
         let relay = |((index, channel), file): ((u16, _), OwnedFd)| {

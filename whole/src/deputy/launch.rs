@@ -73,11 +73,11 @@ pub(super) fn launch(
     programs: &Path,
     (borrowed, detached): (Borrowed, Option<Detached>),
 ) -> anyhow::Result<Launched> {
-    let name = setup.route.way.daemon();
+    let name = setup.access.way.daemon();
     let daemon = name
         .map(|name| job_daemon::hold(name)?.context("the daemon that runs ssh has ended"))
         .transpose()?;
-    let is_near = setup.route.way == Way::Embedded;
+    let is_near = setup.access.way == Way::Embedded;
     let address = if is_near {
         IpAddr::from(Ipv4Addr::LOCALHOST)
     } else {
@@ -102,11 +102,11 @@ pub(super) fn launch(
         by_daemon: taker.as_ref().map(|_| ByDaemon { port: 0, id }),
         borrowed,
         detached,
-        timeout_s: setup.route.timeout_s,
+        timeout_s: setup.access.timeout_s,
         ..runtimes::setup(listener.local_addr()?, &door.secret)
     };
     let Starting { child, log, tunnel } = runtimes::start(
-        (&setup.route.way, &setup.host),
+        (&setup.access.way, &setup.host),
         programs,
         told,
         setup.confined.is_some(),

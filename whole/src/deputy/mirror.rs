@@ -21,7 +21,7 @@ use replica::{Found, Kind, Name, NodeId, Place, Rules, Update};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::{Errno, Result};
 
-use crate::shared::journal::Journal;
+use crate::shared::dirty_list::DirtyList;
 use crate::shared::view::OWN_DIRECTORIES;
 pub(crate) use applying::failures::Authors;
 use applying::{conflicts, failures, log, unfinished};
@@ -130,7 +130,7 @@ impl Mirror {
     pub(crate) fn new(
         root: &std::path::Path,
         host: &str,
-        journal: Journal,
+        dirty_list: DirtyList,
         grants: Option<Index>,
     ) -> Result<(Mirror, Found)> {
         let mut mounts = mounts::Mounts::new(root);
@@ -160,7 +160,7 @@ impl Mirror {
             prefetch: listing::Prefetch::default(),
             readers: content::Readers::default(),
             applying: log::Applying::default(),
-            unfinished: unfinished::Unfinished::new(journal),
+            unfinished: unfinished::Unfinished::new(dirty_list),
             conflicts: conflicts::Conflicts::default(),
             failures: failures::Failures::default(),
             missing: 0,

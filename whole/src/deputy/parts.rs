@@ -24,7 +24,7 @@ use crate::shared::wire::ToHost;
 
 pub(super) struct Deputy {
     pub(super) setup: Setup,
-    pub(super) journal: File,
+    pub(super) dirty_list: File,
     /// The directory for temporary files of confined jobs.
     pub(super) temporary: Option<PathBuf>,
     pub(super) began: Instant,

@@ -203,7 +203,7 @@ impl<'a> Running<'a> {
                 .within(WORDS_WITHIN)?
                 .ask(&daemon::Request::LastWords)
         };
-        match self.deputy.setup.route.way.daemon().map(ask) {
+        match self.deputy.setup.access.way.daemon().map(ask) {
             Some(Ok(daemon::Reply::LastWords(lines))) => lines,
             _ => Vec::new(),
         }

@@ -28,8 +28,8 @@ use super::state::State;
 use super::twins::Twins;
 use super::{answers, contact, guard, jobs, lock_order, log_receiver, signals, tools, watcher};
 use crate::shared::detached::CUT_SHORT;
+use crate::shared::dirty_list::DirtyList;
 use crate::shared::job::Work;
-use crate::shared::journal::Journal;
 use crate::shared::local;
 use crate::shared::outbox::Outbox;
 use crate::shared::setup::{Intent, Setup};
@@ -44,7 +44,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// A deputy that has its children and its mirror, and no host.
 pub(super) struct Prepared {
     intent: Intent,
-    journal: File,
+    dirty_list: File,
     temporary: Option<PathBuf>,
     guard: PipeWriter,
     shadows: Shadows,
@@ -65,10 +65,11 @@ pub(super) struct Connected {
 impl Prepared {
     /// Call it before there are threads.
     pub(super) fn new(mut intent: Intent) -> anyhow::Result<Prepared> {
-        let journal = Journal::new().context("make the journal")?;
+        let dirty_list = DirtyList::new().context("make the dirty list")?;
         let make_temporary = |_: &_| confine::broker::make_directory(&std::env::temp_dir());
         let temporary = intent.confined.as_ref().map(make_temporary).transpose()?;
-        let guard = guard::start(&journal.file, temporary.as_slice()).context("start the guard")?;
+        let guard =
+            guard::start(&dirty_list.file, temporary.as_slice()).context("start the guard")?;
         let shadows = Shadows::start().context("start the parent of shadows")?;
         let listener = UnixListener::from(std::io::stdin().as_fd().try_clone_to_owned()?);
         sys::process::discard(0..2)?;
@@ -77,13 +78,13 @@ impl Prepared {
             confined.grants.extend(own);
             Index::of(&confined.grants)
         });
-        let shared = journal.file.try_clone()?;
-        let (mut mirror, root) = Mirror::new("/".as_ref(), &intent.host, journal, grants)
+        let shared = dirty_list.file.try_clone()?;
+        let (mut mirror, root) = Mirror::new("/".as_ref(), &intent.host, dirty_list, grants)
             .context("read the root directory")?;
         mirror.add_project(intent.first_job.directory.as_ref(), intent.first_job.umask);
         Ok(Prepared {
             intent,
-            journal: shared,
+            dirty_list: shared,
             temporary,
             guard,
             shadows,
@@ -112,7 +113,7 @@ impl Prepared {
             let setup = Setup {
                 host,
                 confined,
-                route: access,
+                access,
             };
             launch::launch(
                 &setup,
@@ -137,7 +138,7 @@ impl Prepared {
         let deputy = Arc::new(Deputy {
             sent: Mutex::new(Sent::load(&setup)),
             setup,
-            journal: self.journal,
+            dirty_list: self.dirty_list,
             temporary: self.temporary,
             began: Instant::now(),
             twins: Twins::new()?,

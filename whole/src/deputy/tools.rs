@@ -64,7 +64,7 @@ fn talk(deputy: &Deputy, tool: &UnixStream) -> anyhow::Result<()> {
         Request::Describe { .. } => Ok(Reply::Described(job::Description::default())),
         Request::Examine { .. } => Ok(Reply::Examined),
         Request::Revoke { nodes, .. } => {
-            if deputy.setup.route.way == Way::Cluster && nodes.contains(&deputy.setup.host) {
+            if deputy.setup.access.way == Way::Cluster && nodes.contains(&deputy.setup.host) {
                 deputy.lose("it has been revoked".to_owned());
             }
             Ok(Reply::Revoked)
@@ -172,9 +172,9 @@ fn list(deputy: &Deputy) -> Listing {
         .iter()
         .filter_map(|process| Some((deputy.shadows.of(process.pid)?, process)));
     Listing {
-        home: deputy.setup.route.home.clone(),
-        cluster: deputy.setup.route.cluster.clone(),
-        daemon: deputy.setup.route.way.daemon().map(str::to_owned),
+        home: deputy.setup.access.home.clone(),
+        cluster: deputy.setup.access.cluster.clone(),
+        daemon: deputy.setup.access.way.daemon().map(str::to_owned),
         stand_ins: Some(
             lock(&deputy.state)
                 .jobs

@@ -11,7 +11,7 @@ use replica::{
 
 use super::{seeds, tree};
 use crate::deputy::mirror::{Mirror, applying::log, serving::listing};
-use crate::shared::journal::Journal;
+use crate::shared::dirty_list::DirtyList;
 
 const NAMES: [&str; 4] = ["d", "e", "secret", "link"];
 
@@ -166,7 +166,7 @@ fn no_message_reaches_a_file_through_a_link() {
         };
         let before = state();
         let (mut mirror, _) =
-            Mirror::new(home.path(), "host", Journal::new().unwrap(), None).unwrap();
+            Mirror::new(home.path(), "host", DirtyList::new().unwrap(), None).unwrap();
         for step in 0..120 {
             match random.random_range(0..20) {
                 0 => {

@@ -17,7 +17,7 @@ use super::Tree;
 use super::calls::{Call, DIRECTORY_MODE, FILE_MODE, Outcome, TARGET};
 use crate::deputy::mirror::turns::Interleaved;
 use crate::deputy::mirror::{Mirror, applying::log, serving::listing};
-use crate::shared::journal::Journal;
+use crate::shared::dirty_list::DirtyList;
 use crate::shared::{clock, saved};
 
 /// Is called before home makes a change, which fails as it does.
@@ -25,7 +25,7 @@ pub(super) type Hook = Box<dyn FnMut(&Change) -> Result<(), Errno>>;
 
 pub(super) struct Pair {
     home: PathBuf,
-    journal: std::fs::File,
+    dirty_list: std::fs::File,
     pub(super) hook: Hook,
     replica: Replica,
     mirror: Mirror,
@@ -46,13 +46,13 @@ fn require(is_true: bool) -> Result<(), ()> {
 
 impl Pair {
     pub(super) fn new(home: &Path) -> Pair {
-        let journal = Journal::new().unwrap();
-        let shared = journal.file.try_clone().unwrap();
-        let (mirror, root) = Mirror::new(home, "host", journal, None).unwrap();
+        let dirty_list = DirtyList::new().unwrap();
+        let shared = dirty_list.file.try_clone().unwrap();
+        let (mirror, root) = Mirror::new(home, "host", dirty_list, None).unwrap();
         let replica = Replica::new(root.clone());
         Pair {
             home: home.to_owned(),
-            journal: shared,
+            dirty_list: shared,
             hook: Box::new(|_| Ok(())),
             replica,
             mirror,
@@ -219,7 +219,7 @@ impl Pair {
     /// Ends both sides at once. Returns the file that the host saves. After a `power_cut` nobody repairs home's files.
     pub(super) fn crash(mut self, power_cut: bool) -> std::fs::File {
         if !power_cut {
-            crate::shared::journal::repair(&self.journal, &self.home);
+            crate::shared::dirty_list::repair(&self.dirty_list, &self.home);
         }
         self.save(Unmade::Unconfirmed)
     }
@@ -245,10 +245,10 @@ impl Pair {
     /// Ends the deputy of a detached job. After a `power_cut` nobody repairs home's files.
     pub(super) fn lose_deputy(&mut self, power_cut: bool) {
         if !power_cut {
-            crate::shared::journal::repair(&self.journal, &self.home);
+            crate::shared::dirty_list::repair(&self.dirty_list, &self.home);
         }
         let new = Pair::new(&self.home);
-        (self.mirror, self.journal) = (new.mirror, new.journal);
+        (self.mirror, self.dirty_list) = (new.mirror, new.dirty_list);
         (self.to_host, self.to_home, self.handover) = Default::default();
         self.replica.leave_home();
     }

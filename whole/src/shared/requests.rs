@@ -50,7 +50,7 @@ pub(crate) struct Use {
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Reply {
     /// The first one. Without it the job has not begun, and may be given to another container. Comes with the
-    /// [journal](crate::shared::journal).
+    /// [dirty list](crate::shared::dirty_list).
     Started(Started),
     /// With the bytes that have gone to the host since the job's start.
     Progress(Progress, u64),

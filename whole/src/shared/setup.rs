@@ -36,7 +36,7 @@ pub(crate) struct Intent {
 
 /// What it gets when the host can be reached.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Route {
+pub(crate) struct Access {
     pub(crate) way: Way,
     /// Name and key of this node, as tools know it.
     pub(crate) home: String,
@@ -49,7 +49,7 @@ pub(crate) struct Route {
 pub(crate) struct Setup {
     pub(crate) host: String,
     pub(crate) confined: Option<Confined>,
-    pub(crate) route: Route,
+    pub(crate) access: Access,
 }
 
 /// Who starts the host's runtime.
@@ -71,7 +71,7 @@ impl Setup {
             &self.host,
             self.confined.as_ref().map_or("", |_| " --confine"),
         );
-        let option = match self.route.way {
+        let option = match self.access.way {
             Way::Embedded => "--embedded",
             Way::Cluster => "--on",
             Way::Ssh(_) => "--ssh",

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::Pid;
 use super::demand::Demand;
-use super::tasks::Task;
+use super::tasks::Candidate;
 use crate::backoff::Backoff;
-use crate::distance::{self, Route};
+use crate::distance::{self, Distance};
 use crate::explanation::Why;
 use crate::learned::{Run, Usage};
 use crate::load::NodeId;
@@ -68,7 +68,7 @@ pub(super) struct Process {
     /// Nodes that lack what it needs.
     pub(super) unfit: Vec<NodeId>,
     /// What it has as a [task](super::tasks).
-    pub(super) task: Task,
+    pub(super) task: Candidate,
     /// Whether it shares memory with a [tied pool](super::tied_pools).
     pub(super) is_tied: bool,
     /// Share of its memory that compression spares; `None`: it has not been examined.
@@ -262,8 +262,8 @@ impl Process {
         has_progressed
     }
 
-    /// Returns what it is expected to use from now on, given the `typical` run of its program and the `route` to its host.
-    pub(super) fn outlook(&self, typical: Option<Run>, route: Option<Route>) -> Usage {
+    /// Returns what it is expected to use from now on, given the `typical` run of its program and the `distance` to its host.
+    pub(super) fn outlook(&self, typical: Option<Run>, distance: Option<Distance>) -> Usage {
         let (work, mut rate) = (self.work, self.recent.rate());
         let cpu = match typical.filter(|run| run.usage.may_compute()) {
             // Near its usual time it is nearly done. Beyond that it may go on for as long again.
@@ -271,11 +271,11 @@ impl Process {
             None => LIFETIME * work,
         };
         let usual = typical.filter(|run| work <= USUAL * run.usage.cpu);
-        match route {
+        match distance {
             _ if let Some(run) = typical.filter(|_| self.is_newborn()) => rate = run.usage.rate(),
             // Programs read their inputs first, and the first on a host fills its caches: early samples overstate the traffic.
-            Some(route) => {
-                let cold = route.cold_round_trips();
+            Some(distance) => {
+                let cold = distance.cold_round_trips();
                 let is_usual = |run: &Run| {
                     self.usage.traffic.round_trips <= cold + USUAL * run.usage.traffic.round_trips
                 };

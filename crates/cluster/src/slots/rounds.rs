@@ -153,7 +153,7 @@ impl Slots {
     pub(super) fn outlook(&self, process: &Process) -> Usage {
         process.outlook(
             self.kinds.typical(process.program),
-            self.nodes.route(process.node),
+            self.nodes.distance(process.node),
         )
     }
 

@@ -249,11 +249,11 @@ impl Slots {
     /// Returns the share of a core of `node` that a program with this `usage` adds to those that are `busy`. Its waits for home
     /// leave a core to others only until the node is full.
     fn share_of_core(&self, usage: &Usage, node: NodeId, busy: &Counts) -> f64 {
-        let route = self.nodes.route(node);
-        let route = route.filter(|_| busy.on(node) < self.nodes.cores(node));
+        let distance = self.nodes.distance(node);
+        let distance = distance.filter(|_| busy.on(node) < self.nodes.cores(node));
         // More guests would not get their data any sooner.
         let round_trips = Traffic::of_round_trips(usage.traffic.round_trips);
-        let waits = route.map_or(0.0, |it| it.starting() + it.waiting(&round_trips));
+        let waits = distance.map_or(0.0, |it| it.starting() + it.waiting(&round_trips));
         let cpu = usage.cpu * self.nodes.speed(self.nodes.home) / self.nodes.speed(node);
         1.0 / (1.0 + (waits / cpu.max(f64::EPSILON)).min(SPARE_WORK.1))
     }

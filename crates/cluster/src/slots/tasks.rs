@@ -19,7 +19,7 @@ use crate::tuning::{
 
 /// A process as a possible task.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Task {
+pub(super) struct Candidate {
     /// Whether this run has to stay at home.
     pub(super) is_bound: bool,
     /// The host that probably has its inputs.

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::login::Login;
-use super::{END_TIMEOUT, FAREWELL_WITHIN, Host, Hosts, Route, Status};
+use super::{END_TIMEOUT, FAREWELL_WITHIN, Host, Hosts, Reach, Status};
 use crate::membership::members::proof::Terms;
 use crate::membership::members::{Member, Membership};
 use crate::ssh::connect::Ssh;
@@ -36,7 +36,7 @@ struct Link<'a> {
     entrance: SocketAddr,
     /// The host, once it has said hello.
     node: Cell<Option<NodeId>>,
-    route: Cell<Route>,
+    reach: Cell<Reach>,
     is_ending: Cell<bool>,
     /// Why home refuses a host whose daemon runs.
     refusal: OnceCell<anyhow::Error>,
@@ -62,7 +62,7 @@ pub(super) fn serve(
         tunnel,
         entrance,
         node: Cell::default(),
-        route: Cell::default(),
+        reach: Cell::default(),
         is_ending: false.into(),
         refusal: OnceCell::new(),
     };
@@ -209,9 +209,9 @@ impl Link<'_> {
                 self.tunnel
                     .nudges
                     .store(may_be_relayed, std::sync::atomic::Ordering::Relaxed);
-                self.route.set(Route {
+                self.reach.set(Reach {
                     direct,
-                    ..Route::default()
+                    ..Reach::default()
                 });
             }
             (Heard::Message(Message::Load(datagram)), Some(node)) => {
@@ -249,9 +249,9 @@ impl Link<'_> {
                 }
                 self.hosts.set(
                     self.host,
-                    Status::Up(Route {
+                    Status::Up(Reach {
                         round_trip,
-                        ..self.route.get()
+                        ..self.reach.get()
                     }),
                 );
             }

@@ -263,7 +263,7 @@ impl Server<'_> {
         granted.seen = self.host.outbox.last();
         self.grant(&granted)?;
         self.put_after_recalls()?;
-        let ships = |bytes| job.journal.record(deputy.pid, Fact::Shipped { bytes });
+        let ships = |bytes| job.ledger.record(deputy.pid, Fact::Shipped { bytes });
         let sender = &mut self.sender;
         image_sender::send_image(job, program, ships, deputy, &captured, frame, sender)?;
         Ok(())

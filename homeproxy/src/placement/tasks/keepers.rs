@@ -24,7 +24,7 @@ pub(super) struct Keepers {
     options: job_setup::Tasks,
     /// The job's working directory.
     directory: PathBuf,
-    all: HashMap<u32, Keeper>,
+    all: HashMap<u32, KeeperHandle>,
 }
 
 struct Services {
@@ -35,7 +35,7 @@ struct Services {
     obstacles: Arc<Obstacles>,
 }
 
-struct Keeper {
+struct KeeperHandle {
     requests: mpsc::Sender<(Executable, Code)>,
     /// Its name, once it takes jobs.
     container: Arc<OnceLock<String>>,
@@ -85,7 +85,7 @@ impl Keepers {
         self.all.remove(&node);
     }
 
-    fn start(&self, node: u32) -> io::Result<Keeper> {
+    fn start(&self, node: u32) -> io::Result<KeeperHandle> {
         let Services { setup, hosts, .. } = &*self.services;
         let role = Role::Keeper(task::Keeper {
             host: hosts.nodes.name(node),
@@ -112,7 +112,7 @@ impl Keepers {
                 services.give_up(node, error.to_string());
             }
         })?;
-        Ok(Keeper {
+        Ok(KeeperHandle {
             requests,
             container,
             fetched: HashSet::new(),

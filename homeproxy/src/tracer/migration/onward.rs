@@ -83,7 +83,7 @@ impl Tracer {
             deputy: Arc::clone(&old),
             spent: image.spent,
         });
-        self.job.journal.record(
+        self.job.ledger.record(
             pid,
             Fact::Computed {
                 node: old.host.node,
@@ -109,7 +109,7 @@ impl Tracer {
         };
         let offer = offer.filter(|_| !image.later.is_empty());
         self.job.announce_move(pid, to.node, None);
-        self.job.journal.record(
+        self.job.ledger.record(
             pid,
             Fact::Departs {
                 node: to.node,
@@ -222,7 +222,7 @@ impl Tracer {
         self.job.accounts.takes_back(pid, &former.spent);
         let (node, since) = (host.node, Instant::now());
         self.job.announce_move(pid, node, None);
-        self.job.journal.record(
+        self.job.ledger.record(
             pid,
             Fact::Departs {
                 node,

@@ -49,7 +49,7 @@ impl Tracer {
             let Some(Phase::PostcopyIn(postcopy)) = last else {
                 continue;
             };
-            self.job.journal.record(pid, Fact::Complete);
+            self.job.ledger.record(pid, Fact::Complete);
             for (tid, stop) in postcopy.postponed {
                 self.handle(tid, stop);
             }

@@ -113,7 +113,7 @@ impl Tracer {
     /// Notifies them that it stays where it is.
     pub(in crate::tracer) fn stayed(&mut self, pid: i32, why: Reason) {
         self.end_if_owed_registers(pid, &why);
-        self.job.journal.record(pid, Fact::Refused { reason: &why });
+        self.job.ledger.record(pid, Fact::Refused { reason: &why });
         self.answer_movers(pid, &Err(why));
     }
 

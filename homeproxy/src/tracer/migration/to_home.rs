@@ -296,7 +296,7 @@ impl Tracer {
         let _ = returned.answer.send(Ok(()));
         self.job.accounts.came_home(image);
         let old = &returned.deputy;
-        self.job.journal.record(
+        self.job.ledger.record(
             pid,
             Fact::Computed {
                 node: old.host.node,
@@ -388,7 +388,7 @@ impl Tracer {
         }
         let chosen = self.job.narrator.reason(pid).map(Reason::Chosen);
         let chosen = chosen.filter(|_| recall.purpose.reason == Reason::Asked);
-        self.job.journal.record(
+        self.job.ledger.record(
             pid,
             Fact::CameHome {
                 reason: chosen.as_ref().unwrap_or(&recall.purpose.reason),

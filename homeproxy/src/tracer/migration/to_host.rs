@@ -185,7 +185,7 @@ impl Tracer {
             .map_err(untouched)?;
         let proc_files = OpenFiles::find(pid);
         self.job.announce_move(pid, to.node, None);
-        self.job.journal.record(
+        self.job.ledger.record(
             pid,
             Fact::Departs {
                 node: to.node,

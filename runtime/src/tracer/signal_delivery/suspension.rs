@@ -11,7 +11,7 @@ use image::interrupted_calls::Unfinished;
 use sys::errno::ERESTARTNOHAND;
 use sys::proc_text::stat::{self, Field};
 
-use crate::guest::{Task, TemporaryMask, Thread};
+use crate::guest::{Chore, TemporaryMask, Thread};
 use crate::host_tid::HostTid;
 use crate::signalling;
 use crate::tracer::stopped_call::rewind;
@@ -50,10 +50,10 @@ impl Suspensions {
         wait: Option<Unfinished>,
     ) -> Result<Option<Unfinished>> {
         let asked = thread
-            .tasks
-            .take(|task| matches!(task, Task::Suspend(_)))
+            .chores
+            .take(|chore| matches!(chore, Chore::Suspend(_)))
             .pop();
-        if let Some(Task::Suspend(temporary)) = asked {
+        if let Some(Chore::Suspend(temporary)) = asked {
             return Ok(self.begin(thread.outer, temporary)?.or(wait));
         }
         let mask = wait.and_then(|wait| wait.mask);

@@ -399,8 +399,8 @@ fn a_measured_link_replaces_what_was_assumed_of_it() {
     job.0
         .offer(&offers(2, Link::new(20.0, 20.0)), Terms::default(), 0.0);
     assert_eq!(
-        job.0.nodes.route(HOST),
-        Some(crate::distance::Route::new(Link::new(10.0, 20.0)))
+        job.0.nodes.distance(HOST),
+        Some(crate::distance::Distance::new(Link::new(10.0, 20.0)))
     );
 }
 

@@ -69,7 +69,7 @@ mod tests {
     use replica::{Kind, Name, NodeId, Place};
 
     use super::*;
-    use crate::shared::journal::Journal;
+    use crate::shared::dirty_list::DirtyList;
 
     /// Home takes and releases the lock all the time, and so also within each step of an attempt.
     #[test]
@@ -77,7 +77,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let (path, is_over) = (home.path().join("lock"), AtomicBool::new(false));
         let (mut mirror, root) =
-            Mirror::new(home.path(), "host", Journal::new().unwrap(), None).unwrap();
+            Mirror::new(home.path(), "host", DirtyList::new().unwrap(), None).unwrap();
         mirror.list_along("/lock".as_ref());
         let attempt = |number| Attempt::Create {
             place: Place {

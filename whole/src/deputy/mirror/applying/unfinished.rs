@@ -1,5 +1,5 @@
 //! The files that the job has begun to write. Home holds each open until the job has closed it, so watchers hear of one
-//! close. They are in the [journal](crate::shared::journal) meanwhile, and are dated back if they will never be
+//! close. They are in the [dirty list](crate::shared::dirty_list) meanwhile, and are dated back if they will never be
 //! complete.
 
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use foldhash::{HashMap, HashSet};
 use replica::{NodeId, Place};
 
 use crate::deputy::mirror::Mirror;
-use crate::shared::journal::{self, Journal, Record};
+use crate::shared::dirty_list::{self, DirtyList, Record};
 
 /// Most files that are held open. One that is closed early is opened again by its next write.
 const WRITERS_MAX: usize = 512;
@@ -22,7 +22,7 @@ pub(crate) struct Unfinished {
     writers: HashMap<NodeId, Writer>,
     /// The files that have been closed after writing, since inotify's events were read.
     pub(crate) closed: HashSet<NodeId>,
-    journal: Journal,
+    dirty_list: DirtyList,
     is_lost: bool,
 }
 
@@ -33,18 +33,18 @@ struct Writer {
 }
 
 impl Unfinished {
-    pub(crate) fn new(journal: Journal) -> Unfinished {
+    pub(crate) fn new(dirty_list: DirtyList) -> Unfinished {
         Unfinished {
             files: BTreeMap::new(),
             writers: HashMap::default(),
             closed: HashSet::default(),
-            journal,
+            dirty_list,
             is_lost: false,
         }
     }
 
     fn record(&mut self, id: NodeId, record: Record) {
-        self.journal.append(id, &record);
+        self.dirty_list.append(id, &record);
         self.files.insert(id, record);
     }
 
@@ -64,7 +64,7 @@ impl Unfinished {
     /// Call it when a file has its times, is home's, or is gone.
     pub(crate) fn end(&mut self, id: NodeId) {
         if self.files.remove(&id).is_some() {
-            self.journal.append(id, &Record::Finished);
+            self.dirty_list.append(id, &Record::Finished);
         }
     }
 
@@ -121,7 +121,7 @@ impl Mirror {
         }
     }
 
-    /// Brings the journal up to date with renames of either side. Call it at the end of a batch.
+    /// Brings the dirty list up to date with renames of either side. Call it at the end of a batch.
     pub(super) fn update_journal(&mut self) {
         for (id, path) in self.being_written() {
             let record = Record::Writing(vec![path.into()]);
@@ -132,13 +132,13 @@ impl Mirror {
         if self.unfinished.is_lost {
             self.abandon();
         }
-        self.unfinished.journal.compact(&self.unfinished.files);
+        self.unfinished.dirty_list.compact(&self.unfinished.files);
     }
 
     /// Dates a file back if the job has begun to write it, and closes it. The rest will not come.
     pub(super) fn cut(&mut self, id: NodeId) {
         if self.unfinished.is_writing(id) && self.begin_change(id).is_ok() {
-            self.locate(id).iter().for_each(journal::date_back);
+            self.locate(id).iter().for_each(dirty_list::date_back);
             self.unfinished
                 .record(id, Record::DatedBack(self.path(id).into()));
         }

@@ -186,7 +186,7 @@ mod tests {
     use super::*;
     use crate::deputy::mirror::applying::log::apply;
     use crate::deputy::mirror::turns::Interleaved;
-    use crate::shared::journal::Journal;
+    use crate::shared::dirty_list::DirtyList;
 
     /// Home writes the file while the job's first write waits for the lock, and another thread hears of it.
     #[test]
@@ -195,7 +195,7 @@ mod tests {
         let path = home.path().join("file");
         std::fs::write(&path, "old").unwrap();
         let (mut mirror, _) =
-            Mirror::new(home.path(), "host", Journal::new().unwrap(), None).unwrap();
+            Mirror::new(home.path(), "host", DirtyList::new().unwrap(), None).unwrap();
         let node = mirror.list_along("/file".as_ref()).unwrap();
         let write = |data: &[u8]| Change::Write {
             file: Seen { node, epoch: 0 },

@@ -314,7 +314,7 @@ impl Mirror {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shared::journal::Journal;
+    use crate::shared::dirty_list::DirtyList;
 
     /// Returns which of three trees home lists after a miss at `missed`, for a job that works in `own`.
     fn listed_after(missed: &str) -> [bool; 3] {
@@ -324,7 +324,7 @@ mod tests {
         (trees.iter().chain([&all.join("own/src")]))
             .for_each(|it| std::fs::create_dir_all(it).unwrap());
         let (mut mirror, _) =
-            Mirror::new("/".as_ref(), "host", Journal::new().unwrap(), None).unwrap();
+            Mirror::new("/".as_ref(), "host", DirtyList::new().unwrap(), None).unwrap();
         mirror.add_project(&all.join("own"), 0o022);
         let missed = mirror.list_along(&all.join(missed)).unwrap();
         mirror.plan_prefetch(missed);

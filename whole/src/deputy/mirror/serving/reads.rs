@@ -162,7 +162,7 @@ mod tests {
 
     use super::*;
     use crate::deputy::mirror::applying::log::apply;
-    use crate::shared::journal::Journal;
+    use crate::shared::dirty_list::DirtyList;
 
     #[test]
     fn a_read_is_repeated_if_either_side_writes_the_file_meanwhile() {
@@ -170,7 +170,7 @@ mod tests {
         let path = home.path().join("file");
         std::fs::write(&path, "first").unwrap();
         let (mut mirror, _) =
-            Mirror::new(home.path(), "host", Journal::new().unwrap(), None).unwrap();
+            Mirror::new(home.path(), "host", DirtyList::new().unwrap(), None).unwrap();
         let node = mirror.list_along("/file".as_ref()).unwrap();
         let mut read_around = |act: &dyn Fn(&mut Mirror)| {
             let reading = mirror.begin_read(node, 0, true).unwrap();

@@ -191,7 +191,7 @@ mod tests {
     use super::*;
     use crate::deputy::mirror::applying::log::apply;
     use crate::deputy::mirror::turns::Interleaved;
-    use crate::shared::journal::Journal;
+    use crate::shared::dirty_list::DirtyList;
 
     fn place(name: &str) -> Place {
         let name = Name::new(name.as_bytes()).unwrap();
@@ -208,7 +208,7 @@ mod tests {
             .iter()
             .for_each(|name| fs::write(home.path().join(name), "old").unwrap());
         let (mut mirror, _) =
-            Mirror::new(home.path(), "host", Journal::new().unwrap(), None).unwrap();
+            Mirror::new(home.path(), "host", DirtyList::new().unwrap(), None).unwrap();
         let node = mirror.observe(&place("known")).unwrap().unwrap();
         let mut turns = 0;
         let between = |mirror: &mut Mirror| {

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::shared::{by_proc, clock, encoding};
 
-/// Bytes of outdated records from which the journal is written anew.
+/// Bytes of outdated records from which the dirty list is written anew.
 const OUTDATED_BYTES_MAX: u64 = 1 << 20;
 
 /// The last record about a file counts.
@@ -28,17 +28,17 @@ pub(crate) enum Record {
 }
 
 /// The deputy's end.
-pub(crate) struct Journal {
+pub(crate) struct DirtyList {
     pub(crate) file: File,
     bytes: u64,
     /// Its length when it was written anew last.
     compacted_bytes: u64,
 }
 
-impl Journal {
-    pub(crate) fn new() -> io::Result<Journal> {
-        let file = sys::memfd::create(c"homenode-journal")?;
-        Ok(Journal {
+impl DirtyList {
+    pub(crate) fn new() -> io::Result<DirtyList> {
+        let file = sys::memfd::create(c"homenode-dirty-list")?;
+        Ok(DirtyList {
             file,
             bytes: 0,
             compacted_bytes: 0,
@@ -84,9 +84,9 @@ pub(crate) fn date_back(file: &OwnedFd) {
     let _ = rustix::fs::utimensat(CWD, by_proc(file), &times, AtFlags::empty());
 }
 
-/// Dates back what the deputy of this `journal` was writing below `root` at its end. Returns all incomplete files.
-pub(crate) fn repair(journal: &File, root: &Path) -> Vec<PathBuf> {
-    let bytes = std::fs::read(by_proc(journal)).unwrap_or_default();
+/// Dates back what the deputy of this `dirty_list` was writing below `root` at its end. Returns all incomplete files.
+pub(crate) fn repair(dirty_list: &File, root: &Path) -> Vec<PathBuf> {
+    let bytes = std::fs::read(by_proc(dirty_list)).unwrap_or_default();
     let mut rest = &bytes[..];
     let records =
         std::iter::from_fn(|| encoding::decode::<Option<(NodeId, Record)>>(&mut rest).ok()?);

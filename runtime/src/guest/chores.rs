@@ -11,7 +11,7 @@ use crate::coherence::spaces::Change;
 
 /// The kinds of work, in the order in which they are done.
 #[derive(Debug)]
-pub(crate) enum Task {
+pub(crate) enum Chore {
     /// Do this with a System V segment.
     Attach(Attachment),
     /// List the mappings of paged objects again.
@@ -46,45 +46,47 @@ pub(crate) enum Attachment {
     Detach(Vec<(u64, u64)>),
 }
 
-impl Task {
+impl Chore {
     fn rank(&self) -> u8 {
         match self {
-            Task::Attach(_) => 0,
-            Task::Remap(_) => 1,
-            Task::GiveDetails(_) => 2,
-            Task::Install(_) => 3,
-            Task::Guard => 4,
-            Task::WatchWrites => 5,
-            Task::Suspend(_) => 6,
+            Chore::Attach(_) => 0,
+            Chore::Remap(_) => 1,
+            Chore::GiveDetails(_) => 2,
+            Chore::Install(_) => 3,
+            Chore::Guard => 4,
+            Chore::WatchWrites => 5,
+            Chore::Suspend(_) => 6,
         }
     }
 
-    /// Whether the task changes mappings, which is done even for a thread that stays stopped.
+    /// Whether the chore changes mappings, which is done even for a thread that stays stopped.
     pub(crate) fn is_mapping(&self) -> bool {
-        matches!(self, Task::Attach(_) | Task::Remap(_))
+        matches!(self, Chore::Attach(_) | Chore::Remap(_))
     }
 }
 
-/// The tasks of one thread.
+/// The chores of one thread.
 #[derive(Default)]
-pub(crate) struct Tasks(Mutex<Vec<Task>>);
+pub(crate) struct Chores(Mutex<Vec<Chore>>);
 
-impl Tasks {
-    /// Adds a task, in place of an earlier one of its kind.
-    pub(crate) fn add(&self, task: Task) {
-        let mut tasks = lock(&self.0);
-        let replaced = tasks.extract_if(.., |old| old.rank() == task.rank()).next();
-        let at = tasks.partition_point(|old| old.rank() < task.rank());
-        tasks.insert(at, task);
+impl Chores {
+    /// Adds a chore, in place of an earlier one of its kind.
+    pub(crate) fn add(&self, chore: Chore) {
+        let mut chores = lock(&self.0);
+        let replaced = chores
+            .extract_if(.., |old| old.rank() == chore.rank())
+            .next();
+        let at = chores.partition_point(|old| old.rank() < chore.rank());
+        chores.insert(at, chore);
         // A `Change` takes a lock when it is dropped.
-        drop(tasks);
+        drop(chores);
         drop(replaced);
     }
 
-    /// Takes the tasks that are meant.
-    pub(crate) fn take(&self, is_meant: impl Fn(&Task) -> bool) -> Vec<Task> {
+    /// Takes the chores that are meant.
+    pub(crate) fn take(&self, is_meant: impl Fn(&Chore) -> bool) -> Vec<Chore> {
         lock(&self.0)
-            .extract_if(.., |task| is_meant(task))
+            .extract_if(.., |chore| is_meant(chore))
             .collect()
     }
 
@@ -99,20 +101,20 @@ mod tests {
 
     #[test]
     fn tasks_keep_their_order_and_the_last_of_a_kind_counts() {
-        let tasks = Tasks::default();
-        for task in [
-            Task::WatchWrites,
-            Task::GiveDetails(1),
-            Task::Guard,
-            Task::GiveDetails(2),
+        let chores = Chores::default();
+        for chore in [
+            Chore::WatchWrites,
+            Chore::GiveDetails(1),
+            Chore::Guard,
+            Chore::GiveDetails(2),
         ] {
-            tasks.add(task);
+            chores.add(chore);
         }
-        let all = tasks.take(|_| true);
+        let all = chores.take(|_| true);
         assert!(matches!(
             all[..],
-            [Task::GiveDetails(2), Task::Guard, Task::WatchWrites]
+            [Chore::GiveDetails(2), Chore::Guard, Chore::WatchWrites]
         ));
-        assert!(tasks.is_empty());
+        assert!(chores.is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! The journal: takes the events of a job, and feeds them to the log, the statistics and the profile. None of
+//! The ledger: takes the events of a job, and feeds them to the log, the statistics and the profile. None of
 //! those costs anything unless it was asked for.
 
 use std::fs::{self, File};
@@ -23,8 +23,8 @@ use crate::accounting::stats::Statistics;
 /// Longest command line in the log, in bytes.
 const COMMAND_BYTES_MAX: usize = 4096;
 
-/// The journal of one job.
-pub(crate) struct Journal {
+/// The ledger of one job.
+pub(crate) struct Ledger {
     /// The start of the job: its first entry.
     started: OnceLock<Instant>,
     /// File for the statistics; `-`: standard error.
@@ -45,12 +45,12 @@ struct Consumers {
     profile: Option<Profile>,
 }
 
-impl Journal {
-    pub(crate) fn new(setup: &Setup) -> Journal {
+impl Ledger {
+    pub(crate) fn new(setup: &Setup) -> Ledger {
         let seed = setup.shuffle_ms.map(|_| setup.seed);
         let statistics = || Statistics::new(setup.command.clone(), setup.node, seed);
         let is_profiled = setup.is_profiled();
-        Journal {
+        Ledger {
             started: OnceLock::new(),
             file: setup.stats.clone(),
             is_profiled,
@@ -175,7 +175,7 @@ impl Journal {
     }
 
     /// Writes the timeline when process `command` is about to end, and returns the lines for the user: errors, and
-    /// the report. Call this before [`Journal::finish`]. Only the first call does anything.
+    /// the report. Call this before [`Ledger::finish`]. Only the first call does anything.
     pub(crate) fn finish_profile(
         &self,
         command: i32,
