@@ -1,4 +1,4 @@
-//! Datagrams between nodes and their encoding: the only place that knows bincode.
+//! Datagrams between nodes.
 //!
 //! A datagram is a version, a kind and a body, sealed by its sender. Everything decoded here comes
 //! from the network: it is bounded, and checked by its receiver.
@@ -59,10 +59,6 @@ pub enum WireError {
     /// The value does not fit a datagram.
     #[error("{0} does not fit a datagram")]
     TooLarge(&'static str),
-}
-
-fn config() -> impl bincode::config::Config {
-    bincode::config::standard().with_limit::<DECODED_BYTES_MAX>()
 }
 
 fn head(kind: u8) -> Vec<u8> {
@@ -133,12 +129,11 @@ pub fn datagram(bytes: &[u8]) -> Result<Datagram<'_>, WireError> {
         KIND_LOADS => {
             let mut vectors = Vec::new();
             while !body.is_empty() {
-                let ((load, age_ms), rest): ((Load, u64), _) = decode(body, "load vector")?;
+                let (load, age_ms): (Load, u64) = decode(&mut body, "load vector")?;
                 vectors.push(Aged {
                     load,
                     age: Duration::from_millis(age_ms),
                 });
-                body = rest;
             }
             Ok(Datagram::Loads(vectors))
         }
@@ -147,17 +142,13 @@ pub fn datagram(bytes: &[u8]) -> Result<Datagram<'_>, WireError> {
 }
 
 fn encode<T: Serialize>(value: &T, what: &'static str) -> Result<Vec<u8>, WireError> {
-    bincode::serde::encode_to_vec(value, config()).map_err(|_| WireError::TooLarge(what))
+    let mut bytes = Vec::new();
+    encoding::encode(value, &mut bytes).or(Err(WireError::TooLarge(what)))?;
+    Ok(bytes)
 }
 
-fn decode<'a, T: DeserializeOwned>(
-    bytes: &'a [u8],
-    what: &'static str,
-) -> Result<(T, &'a [u8]), WireError> {
-    match bincode::serde::decode_from_slice(bytes, config()) {
-        Ok((value, used)) => Ok((value, bytes.get(used..).unwrap_or_default())),
-        Err(_) => Err(WireError::Malformed(what)),
-    }
+fn decode<T: DeserializeOwned>(bytes: &mut &[u8], what: &'static str) -> Result<T, WireError> {
+    encoding::decode::<T, DECODED_BYTES_MAX>(bytes).or(Err(WireError::Malformed(what)))
 }
 
 /// Encoding of the membership library's values.
@@ -176,10 +167,9 @@ impl MemberCodec {
     }
 
     fn take<T: DeserializeOwned>(mut from: impl Buf) -> Result<T, WireError> {
-        let bytes = from.chunk();
-        let (value, rest) = decode(bytes, "membership message")?;
-        let used = bytes.len() - rest.len();
-        from.advance(used);
+        let mut rest = from.chunk();
+        let value = decode(&mut rest, "membership message")?;
+        from.advance(from.chunk().len() - rest.len());
         Ok(value)
     }
 }

@@ -165,11 +165,10 @@ impl Image {
     /// Wire form.
     pub fn encode(&self) -> Result<Vec<u8>, ImageError> {
         let of_threads = Vec::from_iter(self.threads.iter().map(|thread| thread.spent.counts));
-        bincode::serde::encode_to_vec(
-            (self, self.spent.counts, of_threads),
-            bincode::config::standard(),
-        )
-        .map_err(|e| ImageError::Refused(format!("cannot be encoded: {e}")))
+        let mut bytes = Vec::new();
+        encoding::encode(&(self, self.spent.counts, of_threads), &mut bytes)
+            .map_err(|why| ImageError::Refused(format!("cannot be encoded: {why}")))?;
+        Ok(bytes)
     }
 
     /// Reads and checks the wire form; the bytes come from another machine.
@@ -185,8 +184,7 @@ impl Image {
 
     /// Version of an encoded image.
     pub(crate) fn version_of(bytes: &[u8]) -> Result<u32, ImageError> {
-        let config = bincode::config::standard().with_limit::<IMAGE_BYTES_MAX>();
-        let version = bincode::serde::decode_from_slice(bytes, config).map(|(version, _)| version);
+        let version = encoding::decode::<u32, IMAGE_BYTES_MAX>(&mut &*bytes);
         version.map_err(|error| ImageError::Refused(format!("no version: {error}")))
     }
 
@@ -194,15 +192,11 @@ impl Image {
     pub(crate) fn decode_as<T: DeserializeOwned + Into<Image>>(
         bytes: &[u8],
     ) -> Result<Image, ImageError> {
-        let config = bincode::config::standard().with_limit::<IMAGE_BYTES_MAX>();
-        let refuse = |why: String| ImageError::Refused(why);
-        let (image, used): (T, usize) = bincode::serde::decode_from_slice(bytes, config)
-            .map_err(|error| refuse(format!("damaged: {error}")))?;
-        if used != bytes.len() {
-            return Err(refuse(format!("{} bytes too long", bytes.len() - used)));
-        }
-        let image: Image = image.into();
-        image.check().map_err(refuse)?;
+        let decoded = encoding::decode_all::<T, IMAGE_BYTES_MAX>(bytes);
+        let image: Image = decoded
+            .map_err(|why| ImageError::Refused(format!("damaged: {why}")))?
+            .into();
+        image.check().map_err(ImageError::Refused)?;
         Ok(image)
     }
 

@@ -7,14 +7,10 @@ use serde::de::DeserializeOwned;
 /// Most memory that one decoded message may claim.
 const DECODED_BYTES_MAX: usize = 32 << 20;
 
-fn config() -> impl bincode::config::Config {
-    bincode::config::standard().with_limit::<DECODED_BYTES_MAX>()
-}
-
 /// Appends a message to `out`.
 pub fn encode(message: &impl Serialize, out: &mut Vec<u8>) {
     // It fails only for types that have no length, and there are none among the messages.
-    let _ = bincode::serde::encode_into_std_write(message, out, config());
+    let _ = encoding::encode(message, out);
 }
 
 /// Takes the first message from `bytes`.
@@ -22,10 +18,8 @@ pub fn encode(message: &impl Serialize, out: &mut Vec<u8>) {
 /// # Errors
 /// It is malformed.
 pub fn decode<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, LaneError> {
-    let (message, taken) = bincode::serde::decode_from_slice(bytes, config())
-        .or(Err(LaneError::Refused("a malformed message")))?;
-    *bytes = &bytes[taken..];
-    Ok(message)
+    encoding::decode::<T, DECODED_BYTES_MAX>(bytes)
+        .or(Err(LaneError::Refused("a malformed message")))
 }
 
 /// Returns the messages of the next frame.

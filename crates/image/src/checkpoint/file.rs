@@ -145,8 +145,8 @@ impl<W: Write + Seek> Writer<W> {
     /// Also if a restart would refuse the checkpoint: it must not replace a good one.
     pub fn finish(mut self, checkpoint: &Checkpoint) -> Result<(), CheckpointError> {
         let unusable = |why| CheckpointError::Refused(format!("it could not be restarted: {why}"));
-        let head = bincode::serde::encode_to_vec(checkpoint, bincode::config::standard())
-            .map_err(|error| unusable(error.to_string()))?;
+        let mut head = Vec::new();
+        encoding::encode(checkpoint, &mut head).map_err(unusable)?;
         let contents = PREFIX_BYTES as u64..self.offset;
         let checked = decode::<Checkpoint>(&head).and_then(|read| read.check(&contents));
         checked.map_err(unusable)?;
@@ -243,13 +243,7 @@ impl Checkpoint {
 }
 
 fn decode<T: DeserializeOwned>(head: &[u8]) -> Result<T, String> {
-    let config = bincode::config::standard().with_limit::<HEAD_BYTES_MAX>();
-    match bincode::serde::decode_from_slice(head, config) {
-        Ok((decoded, used)) if used == head.len() => Ok(decoded),
-        Ok(_) => Err("its head is too long".into()),
-        Err(bincode::error::DecodeError::OtherString(why)) => Err(why),
-        Err(error) => Err(error.to_string()),
-    }
+    encoding::decode_all::<T, HEAD_BYTES_MAX>(head)
 }
 
 /// Reads the version, and the lengths of head and contents.

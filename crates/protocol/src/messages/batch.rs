@@ -10,18 +10,12 @@ const FULL_BYTES: usize = 512 << 10;
 /// Most messages in one frame: a decoded message may be much larger than its bytes.
 const MESSAGES_MAX: usize = 4096;
 
-fn config() -> impl bincode::config::Config {
-    bincode::config::standard().with_limit::<{ 4 * PAYLOAD_BYTES_MAX }>()
-}
-
 /// Appends one message.
 ///
 /// # Errors
 /// Its type cannot be encoded.
 pub fn encode<T: Serialize>(message: &T, out: &mut Vec<u8>) -> Result<(), LaneError> {
-    let encoded = bincode::serde::encode_into_std_write(message, out, config());
-    encoded
-        .map(drop)
+    encoding::encode(message, out)
         .map_err(|_| LaneError::Misuse("message of a type that cannot be encoded"))
 }
 
@@ -57,11 +51,9 @@ pub fn send<T: Serialize>(
 pub fn decode<T: DeserializeOwned>(mut payload: &[u8]) -> Result<Vec<T>, LaneError> {
     let mut messages = Vec::new();
     while !payload.is_empty() {
-        let decoded = bincode::serde::decode_from_slice(payload, config()).ok();
+        let decoded = encoding::decode::<T, { 4 * PAYLOAD_BYTES_MAX }>(&mut payload).ok();
         let decoded = decoded.filter(|_| messages.len() < MESSAGES_MAX);
-        let (message, bytes) = decoded.ok_or(LaneError::Refused("a malformed batch"))?;
-        messages.push(message);
-        payload = &payload[bytes..];
+        messages.push(decoded.ok_or(LaneError::Refused("a malformed batch"))?);
     }
     Ok(messages)
 }

@@ -470,10 +470,6 @@ pub struct Latencies {
     pub buckets: Vec<(u32, u32)>,
 }
 
-fn config() -> impl bincode::config::Config {
-    bincode::config::standard().with_limit::<DECODED_BYTES_MAX>()
-}
-
 /// Appends the encoded message to `out`, for instance to what [`Lane::begin`](crate::Lane::begin)
 /// returned.
 ///
@@ -482,7 +478,7 @@ fn config() -> impl bincode::config::Config {
 /// for a type that cannot be encoded. `out` is then as it was.
 pub fn encode<T: Serialize>(message: &T, out: &mut Vec<u8>) -> Result<(), LaneError> {
     let start = out.len();
-    let encoded = bincode::serde::encode_into_std_write(message, out, config());
+    let encoded = encoding::encode(message, out);
     let bytes = out.len() - start;
     let error = match encoded {
         Ok(_) if bytes <= CONTROL_BYTES_MAX => return Ok(()),
@@ -505,11 +501,6 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, LaneError> {
     if bytes.len() > CONTROL_BYTES_MAX {
         return Err(LaneError::Refused("control message longer than allowed"));
     }
-    match bincode::serde::decode_from_slice(bytes, config()) {
-        Ok((message, consumed)) if consumed == bytes.len() => Ok(message),
-        Ok(_) => Err(LaneError::Refused(
-            "bytes after the end of a control message",
-        )),
-        Err(_) => Err(LaneError::Refused("malformed control message")),
-    }
+    encoding::decode_all::<T, DECODED_BYTES_MAX>(bytes)
+        .or(Err(LaneError::Refused("malformed control message")))
 }
