@@ -1,6 +1,5 @@
 //! Addresses under which another machine may reach this one, the likeliest first.
 
-use std::fs;
 use std::net::IpAddr;
 
 use nix::ifaddrs::getifaddrs;
@@ -36,18 +35,12 @@ pub(crate) fn find(listen: IpAddr) -> Vec<IpAddr> {
             address,
         }));
     }
-    let routes = fs::read_to_string("/proc/net/route").unwrap_or_default();
-    rank(found, default_interface(&routes))
-}
-
-/// The interface of the default route, from `/proc/net/route`.
-fn default_interface(routes: &str) -> Option<&str> {
-    let defaults = routes.lines().filter_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let metric: u32 = fields.get(6)?.parse().ok()?;
-        (fields[1] == "00000000").then_some((metric, fields[0]))
-    });
-    defaults.min().map(|(_, interface)| interface)
+    let routes = procfs::net::route().unwrap_or_default();
+    let defaults = routes
+        .iter()
+        .filter(|route| route.destination.is_unspecified());
+    let default = defaults.min_by_key(|route| (route.metrics, &route.iface));
+    rank(found, default.map(|route| &*route.iface))
 }
 
 fn rank(mut found: Vec<Candidate>, default: Option<&str>) -> Vec<IpAddr> {
@@ -76,12 +69,6 @@ mod tests {
 
     #[test]
     fn the_address_that_others_reach_comes_first() {
-        let routes = "Iface\tDestination\tGateway\tFlags\tRefCnt\tUse\tMetric\tMask\n\
-                      wlan0\t00000000\t0100A8C0\t0003\t0\t0\t600\t00000000\n\
-                      eth1\t00000000\t0100000A\t0003\t0\t0\t100\t00000000\n\
-                      eth0\t0000000A\t00000000\t0001\t0\t0\t0\t00FFFFFF\n";
-        assert_eq!(default_interface(routes), Some("eth1"));
-        assert_eq!(default_interface(""), None);
         let found = [
             ("lo", "127.0.0.1"),
             ("docker0", "172.17.0.1"),

@@ -29,12 +29,7 @@ pub struct Came {
 
 /// Resident memory of process `pid` in bytes, proc_pid_statm(5).
 pub fn resident_bytes(pid: i32) -> u64 {
-    let statm = sys::proc_text::read(format!("/proc/{pid}/statm")).unwrap_or_default();
-    let pages = statm.split_whitespace().nth(1);
-    pages
-        .and_then(|pages| pages.parse::<u64>().ok())
-        .unwrap_or(0)
-        * PAGE_BYTES
+    sys::proc_text::pages(pid).map_or(0, |pages| pages.resident * PAGE_BYTES)
 }
 
 /// Takes pages out of `image` that were sent before and not written since, `clean`.

@@ -1,6 +1,5 @@
 //! Listening to other nodes. `0.0.0.0` stands for all addresses of this machine, those of IPv6 too.
 
-use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, TcpListener, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -38,25 +37,13 @@ pub fn datagrams(address: SocketAddr) -> io::Result<UdpSocket> {
 /// The user whose program listens on this port; `None`: that cannot be seen.
 #[must_use]
 pub fn user_of(port: u16) -> Option<u32> {
-    let tables = ["tcp", "tcp6", "udp", "udp6"].iter();
-    let tables = tables.filter_map(|name| fs::read_to_string(format!("/proc/net/{name}")).ok());
-    let mut users = tables.filter_map(|table| user_in(&table, port));
-    users.next()
-}
-
-/// The same in one of the tables of proc_pid_net(5).
-fn user_in(table: &str, port: u16) -> Option<u32> {
-    let local = format!(":{port:04X}");
-    let mut sockets = table
-        .lines()
-        .map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let listens = |fields: &Vec<&str>| {
-        let [_, own, other, ..] = fields[..] else {
-            return false;
-        };
-        own.ends_with(&local) && other.ends_with(":0000")
-    };
-    sockets.find(listens)?.get(7)?.parse().ok()
+    let tcp = sys::proc_text::tcp_sockets().map(|it| (it.local_address, it.remote_address, it.uid));
+    let udp = [procfs::net::udp(), procfs::net::udp6()]
+        .into_iter()
+        .flatten()
+        .flatten();
+    let mut all = tcp.chain(udp.map(|it| (it.local_address, it.remote_address, it.uid)));
+    all.find_map(|(own, peer, user)| (own.port() == port && peer.port() == 0).then_some(user))
 }
 
 /// The address `to`, as a socket that is bound to `own` has to name it: ipv6(7), `IPV6_V6ONLY`.
@@ -132,11 +119,8 @@ mod tests {
         let listener = connections(ALL).unwrap();
         let port = listener.local_addr().unwrap().port();
         assert_eq!(user_of(port), Some(nix::unistd::geteuid().as_raw()));
-        let line = "  0: 0100007F:1E42 00000000:0000 0A 00000000:00000000 00:00000000 00000000  1001        0 1";
-        assert_eq!(
-            (user_in(line, 7746), user_in(line, 7747)),
-            (Some(1001), None)
-        );
+        drop(listener);
+        assert_eq!(user_of(port), None);
     }
 
     #[test]

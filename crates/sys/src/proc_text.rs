@@ -1,12 +1,18 @@
-//! Files of `/proc`: their text, and its fields.
+//! Files of `/proc`: their text, and its fields. The crate [`procfs`] reads those that it can. It fails on names that
+//! are not UTF-8, which any user can give a process, a file or a socket, and parses all of a file for one field.
 
 pub mod fdinfo;
 pub mod mountinfo;
 pub mod stat;
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+
+use procfs::FromRead;
+use procfs::net::TcpNetEntry;
+use procfs::process::StatM;
 
 /// More than most of these files have. Their size is not known before they are read, and each read
 /// makes the kernel write the text anew.
@@ -97,4 +103,45 @@ pub fn status_number(tid: i32, name: &str) -> Option<i32> {
 /// As [`status_field`], for a set of signals or capabilities.
 pub fn set_field(status: &str, name: &str) -> Option<u64> {
     u64::from_str_radix(status_field(status, name)?, 16).ok()
+}
+
+/// Returns the pages of process `pid`, proc_pid_statm(5). `None`: it has ended.
+pub fn pages(pid: i32) -> Option<StatM> {
+    StatM::from_file(format!("/proc/{pid}/statm")).ok()
+}
+
+/// Returns the TCP sockets of both families.
+pub fn tcp_sockets() -> impl Iterator<Item = TcpNetEntry> {
+    [procfs::net::tcp, procfs::net::tcp6]
+        .into_iter()
+        .flat_map(|read| read().unwrap_or_default())
+}
+
+/// Returns the rest of each abstract name of a listening socket that begins with `prefix`, unix(7).
+///
+/// # Errors
+/// The list of sockets cannot be read.
+pub fn abstract_listeners(prefix: &str) -> io::Result<BTreeSet<String>> {
+    const ACCEPTS: &str = "00010000";
+    let rest = |line: &str| {
+        let (fields, name) = line.split_once(" @")?;
+        let listens = fields.split_whitespace().nth(3)? == ACCEPTS;
+        name.strip_prefix(prefix)
+            .filter(|_| listens)
+            .map(str::to_owned)
+    };
+    Ok(read("/proc/net/unix")?.lines().filter_map(rest).collect())
+}
+
+#[test]
+fn only_sockets_that_listen_are_found_whatever_the_names_of_others() -> io::Result<()> {
+    use std::os::linux::net::SocketAddrExt;
+    use std::os::unix::net::{SocketAddr, UnixDatagram, UnixListener};
+
+    let prefix = format!("homenode-test-{}-", std::process::id());
+    let name = |rest: &[u8]| SocketAddr::from_abstract_name([prefix.as_bytes(), rest].concat());
+    let _listener = UnixListener::bind_addr(&name(b"7")?)?;
+    let _other = UnixDatagram::bind_addr(&name(b"\xff @")?)?;
+    assert_eq!(Vec::from_iter(abstract_listeners(&prefix)?), ["7"]);
+    Ok(())
 }

@@ -41,10 +41,7 @@ fn pause(bounds: &[Bound]) -> Option<Duration> {
 }
 
 fn kill_largest(daemon: &Daemon) {
-    let resident_pages = |pid: &u32| {
-        let statm = sys::proc_text::read(format!("/proc/{pid}/statm")).ok()?;
-        statm.split(' ').nth(1)?.parse::<u64>().ok()
-    };
+    let resident_pages = |pid: &u32| Some(sys::proc_text::pages(pid.cast_signed())?.resident);
     let runtimes = supervisor_process::of_node(&daemon.me.to_string());
     let guests = runtimes
         .iter()

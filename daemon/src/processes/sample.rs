@@ -1,12 +1,12 @@
 //! One sample of nodes, jobs and guests. CPU time and calls are shown as used since the last sample.
 
 use std::collections::{BTreeMap, HashMap};
-use std::fs;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use node::api::daemon::{self, Guest, Status};
 use node::api::job::{self, HOME_NODE, Kept, Listing, Process};
+use procfs::{Current, FromRead};
 
 use super::rows::{Names, Row, per, rows};
 
@@ -278,9 +278,8 @@ impl Sampler {
 
 /// Bytes that process `pid` has read and written by calls, proc_pid_io(5). None of another user's.
 fn bytes(pid: i32) -> Option<(u64, u64)> {
-    let text = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-    let field = |name| sys::proc_text::status_field(&text, name)?.parse().ok();
-    Some((field("rchar:")?, field("wchar:")?))
+    let io = procfs::process::Io::from_file(format!("/proc/{pid}/io")).ok()?;
+    Some((io.rchar, io.wchar))
 }
 
 /// A guest of another node, which runs on the node `here`.
@@ -352,9 +351,7 @@ fn of_cluster(node: daemon::Node) -> Node {
 /// Private nodes of jobs: each is this machine, and has what their processes use of it.
 fn private(entries: &[Entry]) -> Vec<Node> {
     let cores = thread::available_parallelism().map_or(1.0, |cores| cores.get() as f64);
-    let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    let total = total.and_then(|rest| rest.trim().strip_suffix(" kB")?.parse::<u64>().ok());
+    let memory = procfs::Meminfo::current().map_or(0, |memory| memory.mem_total);
     let mut nodes = BTreeMap::new();
     for Entry { row, .. } in entries {
         let name = job::shown(&row.process.host);
@@ -362,7 +359,7 @@ fn private(entries: &[Entry]) -> Vec<Node> {
             name,
             state: "up",
             cores,
-            memory: total.map_or(0, |kib| kib << 10),
+            memory,
             is_known: true,
             ..Node::default()
         });

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use foldhash::{HashMap, HashSet};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use procfs::net::TcpState;
 use socket2::Socket;
 use sys::proc_text::{self, stat::Field, stat::Stat};
 use sys::thread::lock;
@@ -53,20 +54,11 @@ impl Server {
     fn pid(self) -> Option<i32> {
         let port = match self {
             Server::Process(pid) => return Some(pid),
-            Server::Port(port) => format!(":{port:04X}"),
+            Server::Port(port) => port,
         };
-        let tables = ["/proc/net/tcp", "/proc/net/tcp6"]
-            .map(|path| proc_text::read(path).unwrap_or_default());
-        let listener = tables
-            .iter()
-            .flat_map(|table| table.lines())
-            .find_map(|line| match Vec::from_iter(line.split_whitespace())[..] {
-                [_, own, _, "0A", _, _, _, _, _, inode, ..] if own.ends_with(&port) => {
-                    Some(format!("socket:[{inode}]"))
-                }
-                _ => None,
-            });
-        let listener = PathBuf::from(listener?);
+        let listener = proc_text::tcp_sockets()
+            .find(|it| it.state == TcpState::Listen && it.local_address.port() == port)?;
+        let listener = PathBuf::from(format!("socket:[{}]", listener.inode));
         proc_text::processes().find(|pid| proc_text::links(*pid).any(|(_, link)| link == listener))
     }
 }

@@ -18,7 +18,7 @@ use sys::thread::lock;
 use super::files::Files;
 use super::files::saver::Saver;
 use super::terminator::Terminator;
-use crate::shared::requests::{abstract_names, check_peer};
+use crate::shared::requests::check_peer;
 use crate::shared::sockets::abstract_address;
 use crate::shared::threads;
 
@@ -78,7 +78,7 @@ impl Siblings {
             let socket = UnixStream::from(socket);
             check_peer(&socket).ok().map(|()| socket)
         };
-        let names = abstract_names(&self.family).unwrap_or_default();
+        let names = sys::proc_text::abstract_listeners(&self.family).unwrap_or_default();
         let others = names.into_iter().filter(|name| *name != self.own);
         let mut has_processes = false;
         for mut socket in Vec::from_iter(others.filter_map(connect)) {

@@ -1,6 +1,5 @@
 //! What mosexec and mosctl ask of a container's deputy. Its socket has an abstract name, so nothing is left of it.
 
-use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixStream};
@@ -160,22 +159,13 @@ pub(crate) fn connect(name: &str) -> io::Result<UnixStream> {
     check_peer(&socket).map(|()| socket)
 }
 
-/// Returns the rest of each abstract name of a socket that begins with `prefix`.
-pub(crate) fn abstract_names(prefix: &str) -> io::Result<BTreeSet<String>> {
-    let sockets = sys::proc_text::bytes("/proc/net/unix")?;
-    let rest = |line: &str| Some(line.rsplit_once(" @")?.1.strip_prefix(prefix)?.to_owned());
-    Ok(String::from_utf8_lossy(&sockets)
-        .lines()
-        .filter_map(rest)
-        .collect())
-}
-
 /// Returns this user's containers that have started, but for those of detached jobs.
 ///
 /// # Errors
 /// `/proc` cannot be read.
 pub fn containers() -> anyhow::Result<Vec<Container>> {
-    let names = abstract_names(NAME).context("look for containers in /proc/net/unix")?;
+    let names = sys::proc_text::abstract_listeners(NAME)
+        .context("look for containers in /proc/net/unix")?;
     let describe = |name: &str| -> io::Result<Container> {
         let socket = connect(name)?;
         socket.set_read_timeout(Some(ANSWER_WITHIN))?;
@@ -200,7 +190,8 @@ impl DetachedJob {
 
     /// Whether it has a deputy.
     pub fn is_connected(&self) -> bool {
-        abstract_names(&format!("{NAME}{}", self.socket())).is_ok_and(|names| !names.is_empty())
+        sys::proc_text::abstract_listeners(&format!("{NAME}{}", self.socket()))
+            .is_ok_and(|names| !names.is_empty())
     }
 }
 

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use cluster::load::NodeId;
 use cluster::memory_in_transit::{Footprints, Seen};
+use procfs::{Current, FromBufRead, MemoryPressure};
 use sys::PAGE_BYTES;
 
 use crate::resources::cgroup::Cgroups;
@@ -173,9 +174,17 @@ impl Meter {
         {
             return;
         }
-        let machine = fs::read_to_string("/proc/pressure/memory").unwrap_or_default();
         let own = cgroups.pressure().unwrap_or_default();
-        let waited = waited_us(&machine).max(waited_us(&own));
+        let both = [
+            MemoryPressure::current(),
+            MemoryPressure::from_buf_read(own.as_bytes()),
+        ];
+        let waited = both
+            .iter()
+            .flatten()
+            .map(|it| it.some.total)
+            .max()
+            .unwrap_or(0);
         if let Some((at, before)) = self.waited {
             let passed = now.duration_since(at).as_micros() as f64;
             self.pressure = (waited.saturating_sub(before) as f64 / passed).clamp(0.0, 1.0);
@@ -193,16 +202,8 @@ impl Limit {
 
 /// Bytes of a process that are no pages of files; `None` if it has ended.
 pub fn resident(pid: u32) -> Option<u64> {
-    let text = fs::read_to_string(format!("/proc/{pid}/statm")).ok()?;
-    resident_of(&text)
-}
-
-/// In a text as of proc_pid_statm(5).
-fn resident_of(statm: &str) -> Option<u64> {
-    let mut fields = statm.split_whitespace().skip(1);
-    let mut next = || fields.next()?.parse::<u64>().ok();
-    let (all, of_files) = (next()?, next()?);
-    Some(all.saturating_sub(of_files).saturating_mul(PAGE_BYTES))
+    let pages = sys::proc_text::pages(pid.cast_signed())?;
+    Some(pages.resident.saturating_sub(pages.shared) * PAGE_BYTES)
 }
 
 /// In a text as of proc_meminfo(5), and one as of ZFS's `arcstats`. What is missing is 0.
@@ -227,16 +228,6 @@ fn machine_of(info: &str, zfs: &str) -> Limit {
             .saturating_add(reclaimable)
             .min(total),
     }
-}
-
-/// Microseconds in which some process waited, in a text as of `/proc/pressure/memory`.
-fn waited_us(pressure: &str) -> u64 {
-    let some = pressure.lines().find_map(|line| line.strip_prefix("some "));
-    let total = some.and_then(|rest| {
-        let mut words = rest.split_whitespace();
-        words.find_map(|word| word.strip_prefix("total=")?.parse().ok())
-    });
-    total.unwrap_or(0)
 }
 
 /// Valid values of a memory limit, in words.
@@ -277,11 +268,6 @@ mod tests {
         let zfs = "name type data\nc_min  4  1024\ndata_size  4  7\nsize  4  4096\n";
         assert_eq!(machine_of(info, zfs).free, 503 * 1024);
         assert_eq!(machine_of("", ""), Limit::default());
-        let pressure =
-            "some avg10=12.50 avg60=0.00 avg300=0.00 total=17\nfull avg10=3.00 total=3\n";
-        assert_eq!((waited_us(pressure), waited_us("some")), (17, 0));
-        assert_eq!(resident_of("100 30 10 1 0 9 0\n"), Some(20 * PAGE_BYTES));
-        assert_eq!(resident_of("100 x"), None);
     }
 
     #[test]

@@ -15,9 +15,7 @@ pub(crate) fn is_refused(outer: HostTid) -> bool {
         return false;
     };
     let most = node.ram_total() + node.swap_total();
-    let statm = sys::proc_text::read(format!("/proc/{outer}/statm")).unwrap_or_default();
-    let pages = statm.split_whitespace().next();
-    let pages = pages.and_then(|pages| pages.parse::<u64>().ok());
+    let pages = sys::proc_text::pages(outer.raw()).map(|pages| pages.size);
     if pages.unwrap_or(0).saturating_mul(PAGE_BYTES) <= most {
         return false;
     }

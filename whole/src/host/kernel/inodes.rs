@@ -14,17 +14,59 @@ use foldhash::HashMap;
 use fuser::{FileAttr, FileType, INodeNo, ReplyEntry};
 use replica::Stat;
 use sys::thread::lock;
+use zerocopy::{Immutable, IntoBytes};
 
 /// The time for which the kernel keeps what only an invalidation outdates.
 pub(crate) const FOREVER: Duration = Duration::from_secs(1 << 30);
 
 /// `FUSE_NOTIFY_INVAL_INODE` of `linux/fuse.h`.
 const INVALIDATE_INODE: u32 = 2;
-const HEADER_BYTES: usize = 16;
 /// The pause before an invalidation is repeated, and the time after which the kernel has lost a reference: it returns
 /// none for an entry that it finds malformed.
 const PAUSE: Duration = Duration::from_micros(200);
 const LOST_AFTER: Duration = Duration::from_secs(10);
+
+/// A message with its `fuse_out_header`. A notification has a `code`, and a reply the number of its `request`.
+#[derive(IntoBytes, Immutable)]
+#[repr(C, packed)]
+struct Message<T> {
+    bytes: u32,
+    code: u32,
+    request: u64,
+    body: T,
+}
+
+/// `fuse_entry_out`, with its `fuse_attr`. The times are those of access, of change and of status.
+#[derive(Default, IntoBytes, Immutable)]
+#[repr(C)]
+struct EntryOut {
+    node: u64,
+    generation: u64,
+    name_lasts_s: u64,
+    attr_lasts_s: u64,
+    lasts_ns: [u32; 2],
+    ino: u64,
+    size: u64,
+    blocks: u64,
+    times_s: [i64; 3],
+    times_ns: [u32; 3],
+    mode: u32,
+    nlink: u32,
+    uid: u32,
+    gid: u32,
+    rdev: u32,
+    blksize: u32,
+    flags: u32,
+}
+
+/// `fuse_notify_inval_inode_out`. A negative `offset` spares the content.
+#[derive(Clone, Copy, IntoBytes, Immutable)]
+#[repr(C)]
+struct InvalidateOut {
+    inode: u64,
+    offset: i64,
+    bytes: i64,
+}
 
 pub(crate) struct Inodes {
     /// A descriptor of `/dev/fuse`.
@@ -80,18 +122,25 @@ impl Inodes {
             _ => libc::S_IFREG,
         };
         let times = [stat.atime, stat.mtime, stat.ctime];
-        let [atime, mtime, ctime] = times.map(|time| time.seconds.cast_unsigned());
-        let [atime_ns, mtime_ns, ctime_ns] = times.map(|time| time.nanos);
-        // `fuse_entry_out`, with the generation and the nanoseconds of its two times at 0, and then `fuse_attr`.
-        let entry = [stat.node.0, 0, lasts.as_secs(), FOREVER.as_secs(), 0];
-        let wide = [attr.ino.0, attr.size, attr.blocks, atime, mtime, ctime];
-        let mode = format | u32::from(attr.perm);
-        let narrow = [atime_ns, mtime_ns, ctime_ns, mode, attr.nlink];
-        let last = [attr.uid, attr.gid, attr.rdev, attr.blksize, 0];
-        let wide = entry.into_iter().chain(wide).flat_map(u64::to_ne_bytes);
-        let narrow = narrow.into_iter().chain(last).flat_map(u32::to_ne_bytes);
+        let entry = EntryOut {
+            node: stat.node.0,
+            name_lasts_s: lasts.as_secs(),
+            attr_lasts_s: FOREVER.as_secs(),
+            ino: attr.ino.0,
+            size: attr.size,
+            blocks: attr.blocks,
+            times_s: times.map(|time| time.seconds),
+            times_ns: times.map(|time| time.nanos),
+            mode: format | u32::from(attr.perm),
+            nlink: attr.nlink,
+            uid: attr.uid,
+            gid: attr.gid,
+            rdev: attr.rdev,
+            blksize: attr.blksize,
+            ..EntryOut::default()
+        };
         // It fails if the connection has ended.
-        let _ = self.send(0, request, wide.chain(narrow));
+        let _ = self.send(0, request, entry);
         // fuser now sends an error. The kernel knows that request no more, and ignores it.
         drop(reply);
     }
@@ -99,13 +148,19 @@ impl Inodes {
     /// Has the kernel forget what is `outdated` of an inode. It waits for calls that are under way.
     pub(crate) fn invalidate(&self, inode: INodeNo, outdated: Outdated) {
         let offset = match outdated {
-            Outdated::Attributes => -1_i64,
+            Outdated::Attributes => -1,
             Outdated::Content => 0,
         };
-        let (message, began) = ([inode.0, offset.cast_unsigned(), 0], Instant::now());
+        let (message, began) = (
+            InvalidateOut {
+                inode: inode.0,
+                offset,
+                bytes: 0,
+            },
+            Instant::now(),
+        );
         let is_missed = || {
-            let bytes = message.into_iter().flat_map(u64::to_ne_bytes);
-            let sent = self.send(INVALIDATE_INODE, 0, bytes);
+            let sent = self.send(INVALIDATE_INODE, 0, message);
             sent.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
         };
         while is_missed() && lock(&self.references).contains_key(&inode.0) {
@@ -116,13 +171,16 @@ impl Inodes {
         }
     }
 
-    /// Sends a `fuse_out_header` and a `body`. A notification has a `code`, and a reply the number of its `request`.
-    fn send(&self, code: u32, request: u64, body: impl Iterator<Item = u8>) -> io::Result<()> {
-        let mut message = Vec::from_iter([0; HEADER_BYTES].into_iter().chain(body));
-        let bytes = message.len() as u32;
-        message[..4].copy_from_slice(&bytes.to_ne_bytes());
-        message[4..8].copy_from_slice(&code.to_ne_bytes());
-        message[8..HEADER_BYTES].copy_from_slice(&request.to_ne_bytes());
-        (&self.channel).write_all(&message)
+    fn send<T: IntoBytes + Immutable>(&self, code: u32, request: u64, body: T) -> io::Result<()> {
+        let bytes = size_of::<Message<T>>() as u32;
+        (&self.channel).write_all(
+            Message {
+                bytes,
+                code,
+                request,
+                body,
+            }
+            .as_bytes(),
+        )
     }
 }

@@ -63,29 +63,20 @@ fn name_in_namespace(process: &str) -> std::io::Result<String> {
 /// # Errors
 /// The kernel's list of sockets cannot be read.
 pub fn all() -> anyhow::Result<Vec<i32>> {
-    let sockets = fs::read("/proc/net/unix").context("look for jobs in /proc/net/unix")?;
-    let mut all = proxies(&String::from_utf8_lossy(&sockets));
+    let names =
+        sys::proc_text::abstract_listeners(NAME).context("look for jobs in /proc/net/unix")?;
+    let mut all = Vec::from_iter(
+        names
+            .iter()
+            .flat_map(|name| name.parse())
+            .filter(|pid| *pid > 0),
+    );
+    all.sort_unstable();
+    all.dedup();
+    all.truncate(JOBS_MAX);
     let own = Client::of_namespace("self").map(|job| job.peer.pid());
     all.extend(own.ok().filter(|proxy| !all.contains(proxy)));
     Ok(all)
-}
-
-/// Pids of home proxies that listen, from a list of sockets as in unix(7).
-fn proxies(sockets: &str) -> Vec<i32> {
-    // Flags of a socket that listens.
-    const ACCEPTS: &str = "00010000";
-    let of_line = |line: &str| {
-        let mut fields = line.split_whitespace();
-        let flags = fields.nth(3)?;
-        let name = fields.nth(3)?.strip_prefix('@')?;
-        let pid: i32 = name.strip_prefix(NAME)?.parse().ok()?;
-        (flags == ACCEPTS && pid > 0).then_some(pid)
-    };
-    let mut found: Vec<i32> = sockets.lines().filter_map(of_line).collect();
-    found.sort_unstable();
-    found.dedup();
-    found.truncate(JOBS_MAX);
-    found
 }
 
 /// A connection to a job.
@@ -476,18 +467,5 @@ mod tests {
         assert!(error.contains("was not started by mosexec"), "{error}");
         drop(listener);
         assert!(Client::of_job(own).is_err());
-    }
-
-    #[test]
-    fn jobs_are_found_among_sockets() {
-        let sockets = "Num       RefCount Protocol Flags    Type St Inode Path\n\
-                       0: 00000002 00000000 00010000 0001 01 17 @homenode-job-42\n\
-                       0: 00000003 00000000 00000000 0001 03 18 @homenode-job-42\n\
-                       0: 00000002 00000000 00010000 0001 01 19 @homenode-job-7\n\
-                       0: 00000002 00000000 00010000 0001 01 20 @homenode-job--7\n\
-                       0: 00000002 00000000 00010000 0001 01 21 @homenode-job-x\n\
-                       0: 00000002 00000000 00010000 0001 01 22 /homenode-job-9\n\
-                       0: 00000002 00000000 00010000 0001 01 23\n";
-        assert_eq!(proxies(sockets), [7, 42]);
     }
 }

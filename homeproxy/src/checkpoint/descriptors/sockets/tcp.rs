@@ -51,14 +51,9 @@ fn addresses(stream: &TcpStream) -> Option<(SocketAddr, SocketAddr)> {
 
 /// Own port and that of the peer, of each TCP socket that a process has open: proc_net(5).
 pub(super) fn ports_in_use() -> Vec<(u16, u16)> {
-    let port = |address: &str| u16::from_str_radix(address.rsplit(':').next()?, 16).ok();
-    let ports = |line: &str| match Vec::from_iter(line.split_whitespace())[..] {
-        [_, own, peer, _, _, _, _, _, _, inode, ..] if inode != "0" => port(own).zip(port(peer)),
-        _ => None,
-    };
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(sys::proc_text::read);
-    let lines = tables.iter().flatten().flat_map(|table| table.lines());
-    lines.filter_map(ports).collect()
+    let open = sys::proc_text::tcp_sockets().filter(|socket| socket.inode != 0);
+    open.map(|socket| (socket.local_address.port(), socket.remote_address.port()))
+        .collect()
 }
 
 /// The connections of the processes of a checkpoint: the first socket of each, and the second if they hold it.

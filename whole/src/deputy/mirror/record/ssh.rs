@@ -4,7 +4,7 @@
 use std::fs;
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use foldhash::HashSet;
 
@@ -26,30 +26,6 @@ fn patterns(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Returns at least the files that a pattern names.
-fn expand(pattern: &Path) -> Vec<PathBuf> {
-    pattern.iter().fold(vec![PathBuf::new()], |paths, part| {
-        match part
-            .as_encoded_bytes()
-            .iter()
-            .any(|byte| b"*?[".contains(byte))
-        {
-            true => {
-                let entries = paths
-                    .iter()
-                    .filter_map(|path| fs::read_dir(path).ok())
-                    .flatten();
-                entries
-                    .flatten()
-                    .map(|entry| entry.path())
-                    .take(FILES_MAX)
-                    .collect()
-            }
-            false => paths.iter().map(|path| path.join(part)).collect(),
-        }
-    })
-}
-
 /// Returns the device and inode numbers of the configuration in `directory`, and of all that it includes.
 pub(crate) fn included(directory: &Path) -> HashSet<(u64, u64)> {
     let (mut found, mut waiting) = (HashSet::default(), vec![directory.join("ssh_config")]);
@@ -63,7 +39,10 @@ pub(crate) fn included(directory: &Path) -> HashSet<(u64, u64)> {
         {
             waiting.extend(
                 patterns(&String::from_utf8_lossy(&bytes))
-                    .flat_map(|it| expand(&directory.join(it))),
+                    .flat_map(|it| glob::glob(&directory.join(it).to_string_lossy()))
+                    .flatten()
+                    .flatten()
+                    .take(FILES_MAX),
             );
         }
     }
