@@ -137,10 +137,11 @@ impl Case {
         self
     }
 
-    /// Lets guests write memory that has a public name or a key, as they do a pool's. That would keep them at home.
+    /// Runs its program under the name of a linker. Such a guest may write mapped files that have a public name.
     #[must_use]
-    pub fn without_outsiders(self) -> Self {
-        self.env("HOMENODE_FAULT", "outsiders")
+    pub fn as_linker(mut self) -> Self {
+        self.command[0] = crate::linker(&self.command[0]).into();
+        self
     }
 
     /// Fills the working directory before each run.

@@ -32,8 +32,8 @@ const NEED_HOME: &[(&str, &str)] = &[
     ),
 ];
 
-/// Programs that write memory which processes outside the job could find. Their cases are
-/// [without outsiders](Case::without_outsiders).
+/// Programs that write memory which processes outside the job could find. Their cases run
+/// [as linkers](Case::as_linker).
 pub const FINDABLE: &str = "apart_causality apart_killed_moving apart_latecomer apart_mappings locks_mapped \
     paths_change segments shared_come_and_go shared_duplicate shared_files shared_group shared_memory shared_news \
     shared_turns survive_chain vfork_waits";
@@ -46,7 +46,7 @@ pub const FINDABLE: &str = "apart_causality apart_killed_moving apart_latecomer 
 pub fn guest(name: &str) -> Case {
     let mut case = Case::new([guest_program(name)]).says(&format!("OK {name}\n"));
     if FINDABLE.split(' ').any(|own| own == name) {
-        case = case.without_outsiders();
+        case = case.as_linker();
     }
     match NEED_HOME
         .iter()
@@ -64,6 +64,31 @@ pub fn guest(name: &str) -> Case {
 #[must_use]
 pub fn guest_program(name: &str) -> PathBuf {
     build(&sources(), name)
+}
+
+/// Returns a copy of a `program`, or of the tool with this name, that is named as a linker is.
+///
+/// # Panics
+/// If it cannot be copied.
+#[must_use]
+pub fn linker(program: impl AsRef<Path>) -> PathBuf {
+    let mut places = crate::PATH
+        .split(':')
+        .map(|it| Path::new(it).join(&program));
+    let program = places.find(|it| it.exists()).expect("a program");
+    let top = testbed::programs::target_profile_dir().join("guests/linkers");
+    let dir = top.join(program.file_name().expect("a name"));
+    fs::create_dir_all(&dir).expect("a directory for the copy");
+    let lock = File::create(dir.join("lock")).expect("a lock file");
+    lock.lock()
+        .expect("waiting for another process that copies");
+    let (copy, draft) = (dir.join("mold"), dir.join("draft"));
+    if !is_newer(&copy, &[&program]) {
+        // By another process: a child that a thread of this one forks would keep the copy open for writing.
+        testbed::programs::output(Command::new("cp").args([&program, &draft])).expect("cp");
+        fs::rename(&draft, &copy).expect("a copy just made");
+    }
+    copy.canonicalize().expect("a copy")
 }
 
 /// The names of all guest programs there are.

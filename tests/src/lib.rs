@@ -31,7 +31,7 @@ mod way;
 
 pub use case::{BOUND_TO_HOME, Case, Status};
 pub use check::check;
-pub use guest::{FINDABLE, guest, guest_names, guest_program};
+pub use guest::{FINDABLE, guest, guest_names, guest_program, linker};
 pub use holds::Holds;
 pub use processes::{Process, kill_together};
 pub use random::{Random, seed};

@@ -167,10 +167,7 @@ fn programs_for_one_machine_are_shuffled_apart(suite: InSuite) {
 fn pools(way: Way) {
     let case =
         Case::new(["python3", "pools.py"]).file("pools.py", include_str!("../programs/pools.py"));
-    check(
-        way,
-        &case.without_outsiders().option("--apart").time_limit(600),
-    );
+    check(way, &case.as_linker().option("--apart").time_limit(600));
 }
 
 #[test]
@@ -187,7 +184,7 @@ fn campaign_pools_that_move_all_the_time() {
 /// a file `end`. Returns the pid of the second one, too.
 fn counters(pause: &str, change: impl FnOnce(Case) -> Case) -> (Running, i32) {
     let case = Case::script("python3", include_str!("../programs/counters.py")).env("PAUSE", pause);
-    let running = Running::start(&change(case.without_outsiders()), Way::AmongThree);
+    let running = Running::start(&change(case.as_linker()), Way::AmongThree);
     running.await_output("ready");
     let child = fs::read_to_string(running.work().join("child")).expect("its pid");
     (running, child.parse().expect("a number"))

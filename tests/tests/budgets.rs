@@ -29,7 +29,7 @@ fn cost(cluster: &Cluster, job: &str) -> Cost {
     let counts = in_work(
         cluster,
         &format!(
-            r#"HOMENODE_FAULT=outsiders mosexec --report {job} 2> report || {{ cat report; false; }}
+            r#"mosexec --report {job} 2> report || {{ cat report; false; }}
         sed -n 's/.*round trips: //p' report
         awk '$2 == "carried" {{ print $3 $4 }}' report | numfmt --from auto --suffix B | tr -d B"#
         ),
@@ -114,6 +114,7 @@ fn a_file_is_compressed_on_a_slow_link_however_it_is_written() {
         return eprintln!("NOT RUN: a cable needs root, to make network namespaces");
     }
     let pair = Rack::pair(Shape::new(2.0, 20.0)).expect("two nodes");
+    let python = homenode_tests::linker("python3").display().to_string();
     for writes in [
         "[os.write(fd, data[at:at + 65536]) for at in range(0, len(data), 65536)]",
         "os.write(fd, data)",
@@ -121,7 +122,7 @@ fn a_file_is_compressed_on_a_slow_link_however_it_is_written() {
     ] {
         let script = format!(
             r#"rm -f output
-            HOMENODE_FAULT=outsiders mosexec --report --on n2 --lock /usr/bin/python3 -c 'import mmap, os
+            mosexec --report --on n2 --lock {python} -c 'import mmap, os
 data, fd = b"y\n" * (3 << 20), os.open("output", os.O_RDWR | os.O_CREAT)
 {writes}' 2> report
             yes | head -c 6M | cmp - output

@@ -78,7 +78,7 @@ fn hand_over(seed: u32, steps: u32, faults: &str, survives: bool) {
             &mosexec().with_file_name("migrate").to_string_lossy(),
         )
         .env("HOMENODE_FAULT", faults)
-        .without_outsiders();
+        .as_linker();
     if survives {
         case = case.option("--survive");
     }

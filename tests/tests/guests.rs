@@ -7,13 +7,16 @@ use homenode_tests::{Case, FINDABLE, Way, check, guest, guest_names, guest_progr
 /// Guests that cannot show what a way claims, each with the reason.
 const STAYING: &[(&str, Way, &str)] = &[];
 
-/// Guests that become unable to move. They would migrate home before, and show nothing of a host.
+/// Guests that become unable to move. They migrate home before, and stay on a host only if that migration fails.
 const PINNED: &str = "clone_raw families rows_sizes signal_leaderless threads_end";
 
 fn run(way: Way, name: &str) {
     let mut case = guest(name).stays_away();
     if PINNED.split(' ').any(|pinned| pinned == name) {
-        case = case.env("HOMENODE_FAULT", "pinning");
+        case = match way {
+            Way::Elsewhere => case.env("HOMENODE_FAULT", "capture"),
+            _ => case.may_stay("it becomes unable to move"),
+        };
     }
     if let Some((.., reason)) = STAYING.iter().find(|row| (row.0, row.1) == (name, way)) {
         case = case.may_stay(reason);

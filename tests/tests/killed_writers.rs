@@ -34,7 +34,7 @@ fn loses_nothing(kind: &str) {
     for threads in ["0", "2"] {
         check(
             Way::Elsewhere,
-            &Case::new(["python3", "-BSc", WORKERS, kind, threads]).without_outsiders(),
+            &Case::new(["python3", "-BSc", WORKERS, kind, threads]).as_linker(),
         );
     }
 }

@@ -63,7 +63,7 @@ fn between_with(before: &str, meanwhile: impl FnOnce(&Running), after: &str) -> 
     let case = Case::new(["python3", "-IBS", "-c", &program]).around(
         r#": > empty; echo text > full; mkdir sub; : > sub/one; ln -s full link; exec "$@" < full"#,
     );
-    let outcome = lose_host_after(case.without_outsiders(), meanwhile);
+    let outcome = lose_host_after(case.as_linker(), meanwhile);
     let said = String::from_utf8_lossy(&outcome.stderr).replace('\0', "");
     assert_eq!(said.matches("node 2 is lost").count(), 1, "{said}");
     assert_eq!(

@@ -130,10 +130,7 @@ fn a_file_grows_beyond_what_guests_may_share() {
                   last = mmap.mmap(file.fileno(), 4096, offset=(1 << 40) - 4096); last[5] = 8\n\
                   print(os.pread(file.fileno(), 1, 0), os.pread(file.fileno(), 1, (1 << 40) - 4091))\n\
                   os.remove('file')";
-    check(
-        Way::Elsewhere,
-        &Case::script("python3", script).without_outsiders(),
-    );
+    check(Way::Elsewhere, &Case::script("python3", script).as_linker());
 }
 
 /// Runs a case on node 2 and returns how it ends, with all that is said about moves.
@@ -163,9 +160,7 @@ fn on_small_disk(bytes: u32, then: &str) -> Option<Outcome> {
                       mount -t tmpfs -o size=1m --mkdir none /tmp/mnt || exit 99
                       ulimit -c 0; \"$@\"; echo $?; ls /tmp/mnt' bash \"$@\"";
     Some(told(
-        Case::script("python3", &script)
-            .around(around)
-            .without_outsiders(),
+        Case::script("python3", &script).around(around).as_linker(),
     ))
 }
 
@@ -215,9 +210,7 @@ fn another_process_cuts_the_file() {
                   print('ended by signal', os.WTERMSIG(os.waitpid(child, 0)[1]))";
     let around = "\"$@\" & until [ -e ready ]; do sleep 0.01; done
                   truncate -s 100 file; touch cut; wait $!";
-    let case = Case::script("python3", script)
-        .around(around)
-        .without_outsiders();
+    let case = Case::script("python3", script).around(around).as_linker();
     check(Way::Elsewhere, &case.says("ended by signal 7"));
 }
 
@@ -236,11 +229,7 @@ fn others_open_the_file_all_the_time() {
                   print(sum(memory)); open('over', 'w')";
     let around = "\"$@\" & until [ -e ready ]; do sleep 0.01; done
                   until [ -e over ]; do cat file > /dev/null; sleep 0.01; done; wait $!";
-    let outcome = told(
-        Case::script("python3", script)
-            .around(around)
-            .without_outsiders(),
-    );
+    let outcome = told(Case::script("python3", script).around(around).as_linker());
     assert_eq!(String::from_utf8_lossy(&outcome.stdout), "3000\n");
     let said = stderr(&outcome);
     let expected = "moved home: a process at home opens";
@@ -271,7 +260,7 @@ threading.Thread(target=write, args=(mmap.mmap(file.fileno(), 9), children[0])).
 ctypes.CDLL(None).pthread_exit(0)"#;
     let program = homenode_tests::mosexec().with_file_name("migrate");
     let case = Case::script("python3", script).env("MIGRATE", &program.to_string_lossy());
-    let case = case.env("HOMENODE_FAULT", "pinning").without_outsiders();
+    let case = case.env("HOMENODE_FAULT", "capture").as_linker();
     let outcome = Running::start(&case.around(r#""$@" 2> log | cat"#), Way::Elsewhere).finish();
     assert_eq!(
         String::from_utf8_lossy(&outcome.stdout),
@@ -304,7 +293,7 @@ fn the_user_learns_what_a_lost_host_had_not_sent() {
                   file = open('counters', 'w+b'); file.truncate(8192)\n\
                   memory = mmap.mmap(file.fileno(), 8192)\n\
                   print('ready', flush=True); memory[0] = 1; time.sleep(300)";
-    let case = Case::script("python3", script).without_outsiders();
+    let case = Case::script("python3", script).as_linker();
     let running = Running::start(&case, Way::Elsewhere);
     running.await_output("ready");
     kill_together(&running.processes("homenode-runtime"));

@@ -63,12 +63,6 @@ pub const POINTS: &[&str] = &[
     // The processors of a host lack what home's have: a process that needs it comes home.
     "processor",
     //
-    // A guest migrates home before it becomes unable to move: it stays on its host.
-    "pinning",
-    //
-    // Processes outside the job can find memory by its name or key: guests write it all the same.
-    "outsiders",
-    //
     // Guard pages at a host: its kernel has none.
     "guard-pages",
     //

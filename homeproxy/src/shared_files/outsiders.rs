@@ -49,16 +49,11 @@ const LINKERS: [&str; 7] = [
 /// Checks that process `pid` may write what is `wanted` as a guest.
 pub(super) fn check(wanted: Wanted<'_>, pid: i32) -> Result<(), Reason> {
     let by = match wanted {
-        _ if is_unchecked() => return Ok(()),
         Wanted::Segment(id) if sys::segments::has_key(id) => "key",
         Wanted::File(file) if has_public_name(file) && !is_linker(pid) => "name",
         _ => return Ok(()),
     };
     unshareable(format!("processes outside the job can find it by its {by}"))
-}
-
-fn is_unchecked() -> bool {
-    protocol::fault_injection::point("outsiders").is_err()
 }
 
 /// Whether `path` is a name with one of these `starts` in `/dev/shm`, or in a confined job's directory there.
@@ -104,7 +99,7 @@ impl SharedFiles {
     /// Returns the objects that `call` of guest `pid` may hand to a process outside the job, by a descriptor or a name.
     /// Their users have to be home before, for the reason that comes with each.
     pub(crate) fn exposed_by(&self, call: &WireCall<'_>, pid: i32) -> Vec<(u64, Reason)> {
-        if !self.is_used() || !(passes_descriptors(call) || publishes(call)) || is_unchecked() {
+        if !self.is_used() || !(passes_descriptors(call) || publishes(call)) {
             return Vec::new();
         }
         let mapped = lock(&self.state).mapped().into_iter();

@@ -8,21 +8,17 @@ use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 use crate::inbox::Decision;
 
-fn is_to_leave(thread: &Thread) -> bool {
-    thread.process.memory.apart().is_some() || protocol::fault_injection::point("pinning").is_ok()
-}
-
 /// Has the process of `thread` migrate home for such a `call`. Returns whether it does: the thread then repeats its
 /// call there.
 pub(super) fn leave_before(worker: &Worker, thread: &Thread, call: HomeCall) -> bool {
     let inbox = &worker.supervisor.inbox;
-    is_to_leave(thread) && matches!(inbox.migrate_home(&thread.process, call), Decision::Leaves)
+    matches!(inbox.migrate_home(&thread.process, call), Decision::Leaves)
 }
 
 /// Names a call of the clone family that is such a call.
-pub(crate) fn of_birth(thread: &Thread, birth: &Birth) -> Option<HomeCall> {
+pub(crate) fn of_birth(birth: &Birth) -> Option<HomeCall> {
     let is_twin = birth.shares_memory() && !birth.is_thread() && !birth.is_vfork();
-    (is_twin && is_to_leave(thread)).then(|| {
+    is_twin.then(|| {
         HomeCall::described(
             "clone",
             "clone for a process with the same memory (CLONE_VM)",

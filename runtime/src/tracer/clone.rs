@@ -79,8 +79,8 @@ impl Tracer {
             // No snapshot shows a child before it exists.
             return self.park(&thread, HomeCall::described("fork", "fork under --survive"));
         }
-        if let Some(what) = pinning::of_birth(&thread, &birth)
-            .or_else(|| paged_memory::hinders_birth(&thread, &birth))
+        if let Some(what) =
+            pinning::of_birth(&birth).or_else(|| paged_memory::hinders_birth(&thread, &birth))
             && self.obstacle(&thread.process).is_none()
         {
             return self.park(&thread, what);

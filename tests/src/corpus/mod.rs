@@ -114,10 +114,6 @@ impl Program {
         let mut case = FILES
             .iter()
             .fold(case, |case, (name, content)| case.file(name, content));
-        if self.is_job() {
-            // It has to stay away, also with a database in WAL mode.
-            case = case.without_outsiders();
-        }
         if !self.source.is_empty() {
             case = case.env("SOURCE", &sources::source(self.source)?.to_string_lossy());
         }

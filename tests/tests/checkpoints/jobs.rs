@@ -41,7 +41,10 @@ fn case(script: &str) -> Case {
     Case::script("bash", &format!("{PRELUDE}{script}"))
         .env("PROGRAMS", &programs.to_string_lossy())
         .env("TREE", &guest_program("checkpoint_tree").to_string_lossy())
-        .without_outsiders()
+        .env(
+            "LINKER",
+            &homenode_tests::linker("python3").to_string_lossy(),
+        )
 }
 
 fn ends_well(running: Running) {
@@ -164,7 +167,7 @@ END
         export SEMAPHORE=/homenode-test-$$
         for options in --lock --survive; do
             rm -f out over counts
-            start env HOMENODE_FAULT=restore,outsiders mosexec $options --embedded 2 --on 2 -- python3 shared.py
+            start env HOMENODE_FAULT=restore mosexec $options --embedded 2 --on 2 -- $LINKER shared.py
             await '[ -e counts ]'
             migrate $job checkpoint saved
             migrate $job checkpoint saved

@@ -287,7 +287,7 @@ while not os.path.exists('over'):
 print(counter[0] == own)"
     );
     let case = surviving(["python3", "-BS", "-c", &program]).around(WITH_FULL);
-    let output = continued(&case.without_outsiders(), |running, cut| {
+    let output = continued(&case.as_linker(), |running, cut| {
         wait_for(|| shown(running) >= 3, || "it does not count".to_owned());
         cut();
     });
@@ -327,7 +327,7 @@ memory[0] += 1
 os._exit(memory[0])";
     let case = surviving(["python3", "-BS", "-c", program]).around(WITH_FULL);
     let outcome = Running::start(
-        &case.env("HOMENODE_FAULT", "outsiders,unused:1"),
+        &case.as_linker().env("HOMENODE_FAULT", "unused:1"),
         Way::Elsewhere,
     )
     .finish();
