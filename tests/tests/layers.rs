@@ -130,16 +130,25 @@ fn the_three_programs_of_whole_jobs_import_only_what_they_share() {
 }
 
 #[test]
-fn what_whole_jobs_share_has_layers_too() {
-    let layers = table_in(&sources("whole").join("shared.rs"));
-    let files = fs::read_dir(sources("whole").join("shared")).expect("the sources");
-    let modules = files.flatten().filter(|entry| entry.path().is_file());
-    assert_eq!(modules.count(), layers.len());
-    for (level, module) in layers.iter().enumerate() {
-        for (path, code) in code_of("whole", &format!("shared/{module}")) {
-            let mut imports = [imports(&code, "shared::"), imports(&code, "super::")].concat();
-            imports.retain(|import| layers[level + 1..].iter().any(|higher| higher == import));
-            assert_eq!(imports, [""; 0], "{}", path.display());
+fn the_parts_of_whole_jobs_have_layers_too() {
+    for part in ["shared", "host", "deputy"] {
+        let directory = sources("whole").join(part);
+        let layers = table_in(&directory.with_extension("rs"));
+        let files = fs::read_dir(&directory).expect("the sources").flatten();
+        let modules = files.filter(|entry| entry.path().is_file());
+        assert_eq!(modules.count(), layers.len(), "{part}");
+        for (level, module) in layers.iter().enumerate() {
+            for (path, code) in code_of("whole", &format!("{part}/{module}")) {
+                let depth = path.components().count() - directory.components().count();
+                let parents = [format!("crate::{part}::"), "super::".repeat(depth)];
+                // What the part's own file defines is in no layer, and so out of reach.
+                for import in parents.iter().flat_map(|parent| imports(&code, parent)) {
+                    let is_lower = layers[..=level].iter().any(|lower| lower == import);
+                    let is_basic =
+                        part == "shared" && ["by_proc", "error", "locate"].contains(&import);
+                    assert!(is_lower || is_basic, "{} imports {import}", path.display());
+                }
+            }
         }
     }
 }
