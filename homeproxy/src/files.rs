@@ -1,7 +1,6 @@
 //! Files that guests have mapped.
 
 pub(crate) mod copies;
-pub(crate) mod distribution;
 pub(crate) mod lease_breaks;
 pub(crate) mod mapped_files;
 pub(crate) mod mapped_paths;

@@ -27,7 +27,7 @@ use crate::delegations::Delegations;
 use crate::delegations::Inherited;
 use crate::delegations::history::History;
 use crate::file_facts::privacy;
-use crate::files::distribution::Distribution;
+use crate::files::copies::Copies;
 use crate::files::lease_breaks::LeaseBreaks;
 use crate::files::mapped_files::Mapped;
 use crate::files::transfer::FilesAhead;
@@ -110,7 +110,8 @@ pub(crate) struct Job {
     pub(crate) files_ahead: FilesAhead,
     /// Which files are private.
     pub(crate) privacy: Arc<Privacy>,
-    pub(crate) distribution: Distribution,
+    /// The copies of mapped files that are under way.
+    pub(crate) copies: Copies,
 
     /// Numbers for migrations and snapshots.
     pub(crate) placements: Arc<Numbers>,
@@ -205,7 +206,7 @@ impl Job {
             history: History::new(cache.as_deref()),
             cache,
             confined,
-            distribution: Distribution::default(),
+            copies: Copies::default(),
             files_ahead: FilesAhead::default(),
 
             memory: Arc::new(DeputyMemory {

@@ -129,7 +129,6 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
     if let Some(traffic) = job.ledger.traffic_of(host.node) {
         sender.count_in(traffic);
     }
-    let asker = (&job.distribution, host);
     let first = match receiver.recv() {
         Ok(frame) if frame.kind == Kind::Control => decode::<ToHome>(frame.payload),
         Ok(frame) if frame.kind == Kind::Bind => {
@@ -158,9 +157,9 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
             };
             let (number, request) = (number.get(), frame.request);
             let lane = (sender, receiver);
-            if let Err(error) = job
-                .files_ahead
-                .serve(asker, &job.privacy, number, request, lane)
+            if let Err(error) =
+                job.files_ahead
+                    .serve(host, &job.copies, &job.privacy, number, request, lane)
             {
                 tracing::warn!("connection closed: {error}");
             }

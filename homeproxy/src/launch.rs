@@ -52,12 +52,12 @@ impl Launcher {
         let job = &self.0;
         let files = files.identify((&job.digests, &job.lease_breaks), true);
         let send = || job.files_ahead.send(job.next_placement(), files, host);
-        job.distribution.copies.during(send);
+        job.copies.during(send);
     }
 
     /// Whether caches of hosts have been filled within this `time`.
     pub(crate) fn fills_caches(&self, time: Duration) -> bool {
-        self.0.distribution.copies.fill_caches(time)
+        self.0.copies.fill_caches(time)
     }
 
     /// Sends the mapped files of process `pid` to the host on `node`, and its template if so many `movers` go there that run on
@@ -88,7 +88,7 @@ pub(crate) fn send_files(job: &Job, pids: impl IntoIterator<Item = i32>, to: &Ar
             job.files_ahead
                 .send(job.next_placement(), files.into_iter().collect(), to)
         };
-        job.distribution.copies.during(send);
+        job.copies.during(send);
     }
 }
 

@@ -20,7 +20,7 @@ pub(crate) fn start(job: &Arc<Job>) {
     let _ = sys::thread::spawn("progress", SMALL_STACK_BYTES, move || {
         loop {
             std::thread::sleep(LOOK_EVERY);
-            let (lasted, bytes) = job.distribution.copies.progress().unwrap_or_default();
+            let (lasted, bytes) = job.copies.progress().unwrap_or_default();
             if pace.advance(lasted) {
                 job.narrator.show(format!(
                     "copying programs and libraries to hosts: {} in {} s",

@@ -4,7 +4,6 @@ mod cache_writer;
 pub(crate) mod contents;
 mod download;
 mod eviction;
-mod peers;
 
 use std::fs::File;
 use std::io;
@@ -28,7 +27,6 @@ use crate::threads::Threads;
 use cache_writer::CacheWriter;
 use contents::Contents;
 use eviction::Evictor;
-use peers::Peers;
 
 /// All that this host has and knows of the job's files.
 pub(crate) struct Files {
@@ -48,7 +46,7 @@ impl Files {
         let digests = Digests::kept_in(directory.as_deref());
         let local = Arc::new(LocalFiles::new(digests, storage.only_public));
         let store = directory.and_then(|directory| Store::open(directory, storage.bytes_max));
-        let (cache, peers) = (store.map(CacheWriter::new), Peers::of(setup));
+        let cache = store.map(CacheWriter::new);
         let delegations = Arc::new(Delegations::new(vfs::client::Options {
             is_on: setup.read_ahead,
             resolves_paths: setup.resolves_paths,
@@ -58,7 +56,6 @@ impl Files {
         let evictor = Evictor {
             files: Arc::clone(&local),
             cache: cache.clone(),
-            peers: peers.clone(),
             threads: Arc::clone(threads),
             has_thread: Mutex::default(),
         };
@@ -67,7 +64,6 @@ impl Files {
                 files: Arc::clone(&local),
                 cache,
                 delegations: Arc::clone(&delegations),
-                peers,
                 evictor: Arc::new(evictor),
                 locks: Mutex::default(),
             },

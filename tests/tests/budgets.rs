@@ -235,47 +235,6 @@ fn the_next_job_resumes_a_copy_unless_that_is_damaged() {
     assert_eq!(sent_mib, [4, 12]);
 }
 
-/// Runs that tool on three hosts, of which the first has this `fault`. Returns how often home has sent it.
-fn copies_from_home(fault: &str) -> u64 {
-    let mut cluster = Cluster::of(4, "");
-    cluster.node_mut(2).kill();
-    cluster
-        .node_mut(2)
-        .launch(&[], &[("HOMENODE_FAULT", fault)]);
-    cluster.await_up(4);
-    build_tool(&cluster);
-    let job = r#"--lock sh -ec 'on() { sh -ec "migrate \$\$ $1; exec ./tool" > $1; }; on n2; on n3 & on n4; wait'"#;
-    let cost = cost(&cluster, job);
-    in_work(&cluster, "for node in n2 n3 n4; do cmp blob $node; done");
-    cost.bytes_from_home / (12 * MIB)
-}
-
-#[test]
-fn home_sends_a_library_once_for_all_hosts() {
-    assert_eq!(copies_from_home(""), 1);
-}
-
-#[test]
-fn a_peer_that_lies_is_lost_or_is_silent_costs_only_time() {
-    assert_eq!(
-        ["peer-lies", "peer-lost", "peer-silent"].map(copies_from_home),
-        [3; 3]
-    );
-}
-
-/// Each header has a directory of its own, so none is prefetched as a neighbour.
-#[test]
-fn what_one_host_has_missed_is_offered_to_the_next() {
-    let cluster = Cluster::of(3, "");
-    in_work(
-        &cluster,
-        "umask 022; for n in $(seq 300); do mkdir $n; echo $n > $n/a.h; done; sleep 1.1",
-    );
-    let job = r#"--lock sh -ec 'for node in n2 n3; do sh -ec "migrate \$\$ $node; exec grep -q x $(echo */a.h) /etc/passwd"; done'"#;
-    let cost = cost(&cluster, job);
-    assert!((300..520).contains(&cost.round_trips), "{cost:?}");
-}
-
 #[test]
 fn a_program_with_new_arguments_gets_the_start_of_an_earlier_run() {
     let cluster = Cluster::of(2, "");

@@ -84,11 +84,6 @@ pub const POINTS: &[&str] = &[
     // Use of a local file with the same content as one at home: the file is copied from home.
     "local-file",
     //
-    // Passing a file on to another host, which gets a part of it, wrong bytes, or no answer: that fetches it from home.
-    "peer-lost",
-    "peer-lies",
-    "peer-silent",
-    //
     // The host has the vDSO of home: a copy of home's stands in its place.
     "same-vdso",
     //

@@ -3,7 +3,6 @@
 mod contents;
 mod prefetch;
 mod revalidation;
-mod trail;
 mod walk;
 
 use std::collections::BTreeMap;
@@ -125,7 +124,6 @@ pub struct Server<F> {
     last_id: DelegationId,
     prefetcher: prefetch::Prefetcher,
     predictors: HashMap<HostId, predictor::Predictor>,
-    trail: trail::Trail,
     walk: walk::Walk,
     revalidation: revalidation::Revalidation,
 }
@@ -162,7 +160,6 @@ impl<F: FileSystem> Server<F> {
             last_id: 0,
             prefetcher: prefetch::Prefetcher::default(),
             predictors: HashMap::default(),
-            trail: trail::Trail::default(),
             walk: walk::Walk::default(),
             revalidation: revalidation::Revalidation::default(),
         }

@@ -35,10 +35,6 @@ pub(crate) fn hosting(daemon: &Daemon, home: &Member, timeout_s: Option<u64>) ->
         socket: daemon.config.socket.clone(),
         home: home.name.clone(),
         listed: home.address.map(|address| address.ip()),
-        members: lock(&daemon.members)
-            .present()
-            .filter_map(|member| Some((member.name.clone(), member.address?)))
-            .collect(),
         keep_s: match &daemon.purpose {
             Purpose::SshHost(home) => home.keep_at_least(timeout_s.unwrap_or(0)),
             _ => 60 * u64::from(daemon.config.guests.keep_minutes),

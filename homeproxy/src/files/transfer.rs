@@ -20,7 +20,7 @@ use protocol::messages::file_parts::PART_BYTES_MAX;
 use protocol::{Kind, LaneError, Receiver, Sender};
 use sys::thread::lock;
 
-use crate::files::distribution::Distribution;
+use crate::files::copies::Copies;
 use crate::files::parts;
 use crate::hosts::host::Host;
 
@@ -76,7 +76,8 @@ impl FilesAhead {
     /// The lane has failed, or the host asks for an unknown file, or for more than there is.
     pub(crate) fn serve(
         &self,
-        (distribution, host): (&Distribution, &Arc<Host>),
+        host: &Arc<Host>,
+        copies: &Copies,
         privacy: &Privacy,
         number: u64,
         request: u64,
@@ -100,8 +101,8 @@ impl FilesAhead {
         sender.begin();
         sender.send(Kind::FileDescribed, request)?;
         let parts = |(file, _): &(FileIdentity, _)| file.bytes / u64::from(PART_BYTES_MAX) + 1;
-        // A file is fetched again after a failure, and questions for peers count, too.
-        let parts_max = 4 * files.iter().map(parts).sum::<u64>();
+        // A file is fetched again after a failure.
+        let parts_max = 2 * files.iter().map(parts).sum::<u64>();
         for fetched in 0..=parts_max {
             let frame = match receiver.recv() {
                 Err(LaneError::Closed) => {
@@ -119,7 +120,7 @@ impl FilesAhead {
                 let found = files.iter().find(|(file, _)| file.digest == *digest);
                 found.map(|(_, file)| Arc::clone(file))
             };
-            parts::send(&frame, (distribution, host), find, &mut sender)?;
+            parts::send(&frame, copies, find, &mut sender)?;
             // Fails if the caller does not wait any more.
             let _ = news.send(Progress::Part);
         }

@@ -19,7 +19,6 @@ use vfs::messages::DATA_MAX;
 use super::cache_writer::CacheWriter;
 use super::download::{self, Download};
 use super::eviction::Evictor;
-use super::peers::Peers;
 use crate::delegations::Delegations;
 use crate::lanes::client::CallLane;
 
@@ -27,7 +26,6 @@ pub(crate) struct Contents {
     pub(crate) files: Arc<LocalFiles>,
     pub(crate) cache: Option<Arc<CacheWriter>>,
     pub(crate) delegations: Arc<Delegations>,
-    pub(crate) peers: Option<Arc<Peers>>,
     pub(crate) evictor: Arc<Evictor>,
     /// A lock for each digest, held while that content is searched or fetched.
     pub(crate) locks: Mutex<HashMap<[u8; 32], Arc<Mutex<()>>>>,
@@ -105,11 +103,12 @@ impl Contents {
             let mut copy = direct
                 .map_or_else(in_memory, File::try_clone)
                 .map_err(download::failed)?;
-            let file = Download::new(wanted, &copy, claim.as_ref()).run(
-                home,
-                self.peers.as_ref(),
-                &self.files,
-            )?;
+            let file = Download {
+                wanted,
+                copy: &copy,
+                claim: claim.as_ref(),
+            }
+            .run(home, &self.files)?;
             if let Some((store, mut entry)) = store.zip(entry)
                 && (is_direct || io::copy(&mut copy, &mut entry.file).is_ok())
             {

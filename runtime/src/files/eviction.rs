@@ -12,7 +12,6 @@ use image::process_state::mapped_files::LocalFiles;
 use sys::thread::{lock, spawn};
 
 use super::cache_writer::CacheWriter;
-use super::peers::Peers;
 use crate::background::STACK_BYTES;
 use crate::threads::Threads;
 
@@ -27,7 +26,6 @@ const INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) struct Evictor {
     pub(crate) files: Arc<LocalFiles>,
     pub(crate) cache: Option<Arc<CacheWriter>>,
-    pub(crate) peers: Option<Arc<Peers>>,
     pub(crate) threads: Arc<Threads>,
     /// Whether the thread for periodic evictions runs. Locked during an eviction.
     pub(crate) has_thread: Mutex<bool>,
@@ -70,9 +68,6 @@ impl Evictor {
             .evict(self.memory_bytes_max(), || self.mapped_inodes());
         if let Some(cache) = &self.cache {
             cache.store.leave_room(in_memory);
-        }
-        if let Some(peers) = &self.peers {
-            peers.withdraw_all_but(&self.files.digests());
         }
     }
 

@@ -1,13 +1,11 @@
-//! Parts of mapped files, which a host fetches: [`Kind::FetchFile`]. With nothing but a digest that frame asks
-//! home for a [`Ticket`].
+//! Parts of mapped files, which a host fetches: [`Kind::FetchFile`].
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-use serde::{Deserialize, Serialize};
 use zerocopy::{FromBytes, Immutable, IntoBytes};
 
-use crate::{Fixed, Kind, LaneError, Secret, Sender};
+use crate::{Fixed, Kind, LaneError, Sender};
 
 /// Most bytes of a file in one answer.
 pub const PART_BYTES_MAX: u32 = 512 * 1024;
@@ -22,31 +20,6 @@ pub struct Part {
     pub offset: u64,
     /// Length, at most [`PART_BYTES_MAX`].
     pub bytes: u32,
-}
-
-/// Home's word that a host may fetch one file from another host of the job.
-#[derive(Serialize, Deserialize)]
-pub struct Ticket {
-    /// Name of the other node.
-    pub node: String,
-    /// Id of the job's runtime there, for [`Id::Lane`](super::hello::Id::Lane).
-    pub host: [u8; 32],
-    /// Stands for the file. It follows the hello in the clear, where the digest would show what a job uses.
-    pub name: [u8; 32],
-    /// Secret of the lane.
-    pub secret: [u8; 32],
-}
-
-impl Ticket {
-    /// Derives the ticket from the `secret` that home shares with the host on `node`, so that host need not be told of it.
-    pub fn new(node: &str, secret: &Secret, digest: &[u8; 32]) -> Ticket {
-        Ticket {
-            node: node.to_owned(),
-            host: secret.derive("peer host", &[0; 32]),
-            name: secret.derive("peer file", digest),
-            secret: secret.derive("peer lane", digest),
-        }
-    }
 }
 
 impl Part {

@@ -142,8 +142,6 @@ pub struct Hosting {
     pub home: String,
     /// Its address in the list of members.
     pub listed: Option<IpAddr>,
-    /// Where the daemons of all members listen, by name.
-    pub members: std::collections::BTreeMap<String, SocketAddr>,
     /// Seconds for which guests are kept while home does not answer.
     pub keep_s: u64,
     /// The way to home's daemon, if that is through ssh.

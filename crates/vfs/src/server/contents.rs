@@ -4,7 +4,7 @@ use predictor::{Entry, File, Id, Place, Predictor, Tree};
 
 use super::prefetch::FULL_FOR_GUESSES;
 use super::{FileSystem, HostId, Server};
-use crate::messages::{Content, DATA_MAX, DelegationId, Kind, Need, Update, Want};
+use crate::messages::{Content, DATA_MAX, DelegationId, Inode, Kind, Need, Update, Want};
 use crate::path;
 
 /// Most entries of a directory that are delegated because the predictor asks for it.
@@ -22,7 +22,7 @@ impl<F: FileSystem> Server<F> {
     }
 
     /// Runs ahead of the guests of `host`, which have used these `paths`.
-    pub(super) fn predict_after_use(&mut self, host: HostId, paths: &[Want]) {
+    pub fn used(&mut self, host: HostId, paths: &[Want]) {
         let opened = paths.iter().filter(|want| want.need == Need::Open);
         let ids = Vec::from_iter(opened.filter_map(|want| self.resolve(&want.path)));
         self.predict(host, |predictor, tree| {
@@ -40,33 +40,27 @@ impl<F: FileSystem> Server<F> {
             .is_some_and(|predictor| predictor.expects_type(name))
     }
 
-    /// Grants `host` a file with its content, if that may be prefetched. What another host has got is offered only
-    /// as far as files with its ending have proved to be shared.
+    /// Grants `host` a file with its content, if that may be prefetched. What another host has got is not offered.
     pub(super) fn offer_file(&mut self, host: HostId, id: DelegationId) {
-        let Some((at, Kind::File { content, .. })) = self
-            .path_of(id)
-            .zip(self.inode(id).map(|inode| &inode.kind))
-        else {
-            return;
+        let is_new = |inode: &Inode| {
+            matches!(
+                inode.kind,
+                Kind::File {
+                    content: Content::Unexamined,
+                    ..
+                }
+            )
         };
-        let (at, is_new) = (at.to_vec(), *content == Content::Unexamined);
-        if self.inode(id).is_some_and(|inode| inode.is_prefetched)
+        if self.path_of(id).is_some()
+            && self
+                .inode(id)
+                .is_some_and(|inode| inode.is_prefetched && is_new(inode))
             && self.files.is_readable(id)
-            && (is_new || self.is_held_by_other(host, id) && self.trail.take_allowance(&at))
         {
             self.complete(id, Need::Open);
             self.send(host, id);
             self.push(host, Update::Prefetch(id));
         }
-    }
-
-    fn is_held_by_other(&self, host: HostId, id: DelegationId) -> bool {
-        let mut holders = self
-            .granted
-            .get(&id)
-            .into_iter()
-            .flat_map(|granted| &granted.holders);
-        holders.any(|holder| holder.host != host)
     }
 
     fn predict(&mut self, host: HostId, note: impl FnOnce(&mut Predictor, &mut dyn Tree)) {

@@ -58,7 +58,7 @@ fn name(path: &[u8]) -> &[u8] {
     path::split(path).map_or(path, |(_, name)| name)
 }
 
-pub(super) fn ending(path: &[u8]) -> &[u8] {
+fn ending(path: &[u8]) -> &[u8] {
     let name = name(path);
     name.iter()
         .rposition(|byte| *byte == b'.')
@@ -94,9 +94,6 @@ impl<F: FileSystem> Server<F> {
         if let Some(at) = &found
             && self.follow_walk(host, at, is_opened && !is_directory)
         {
-            return;
-        }
-        if self.follow_trail(host, want) {
             return;
         }
         let (at, prefetcher) = (found.as_ref().unwrap_or(&want.path), &mut self.prefetcher);

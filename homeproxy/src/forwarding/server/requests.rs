@@ -327,7 +327,11 @@ impl Server<'_> {
     /// Sends a part of a file that was described before.
     fn file(&mut self, frame: &Frame<'_>, thread: &DeputyThread) -> Result<(), End> {
         let find = |digest: &_| self.job.mapped.by_digest(thread.deputy.pid, digest);
-        let asker = (&self.job.distribution, self.host);
-        Ok(parts::send(frame, asker, find, &mut self.sender)?)
+        Ok(parts::send(
+            frame,
+            &self.job.copies,
+            find,
+            &mut self.sender,
+        )?)
     }
 }

@@ -5,7 +5,7 @@ use image::schema::IMAGE_BYTES_MAX;
 use protocol::Fixed;
 use protocol::messages::calls::MapRequest;
 use protocol::messages::control;
-use protocol::messages::file_parts::{Part, Ticket};
+use protocol::messages::file_parts::Part;
 use protocol::messages::fixed::Number;
 use protocol::{Kind, LaneError};
 
@@ -50,14 +50,6 @@ impl CallLane {
             Kind::FileDescribed => control::decode(frame.payload),
             _ => Err(LaneError::Refused("no description of a file")),
         }
-    }
-
-    /// Asks home which other host has the file with this `digest`, or is receiving it.
-    pub(crate) fn locate(&mut self, digest: &[u8; 32]) -> Result<Option<Ticket>, LaneError> {
-        self.begin_request();
-        self.sender.begin().extend_from_slice(digest);
-        self.sender.send(Kind::FetchFile, self.request)?;
-        control::decode(self.receive_part()?)
     }
 
     pub(crate) fn ask_for_part(&mut self, part: Part) -> Result<(), LaneError> {

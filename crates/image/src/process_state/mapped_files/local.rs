@@ -334,15 +334,6 @@ impl LocalFiles {
         (idle, has_evicted)
     }
 
-    /// Returns the digests of all open files.
-    pub fn digests(&self) -> HashSet<[u8; 32]> {
-        lock(&self.state)
-            .open
-            .keys()
-            .map(|file| file.digest)
-            .collect()
-    }
-
     /// Records which file at home `file` stands for, without a look at its content.
     ///
     /// # Errors
