@@ -111,7 +111,7 @@ fn answer_once(
                 return Ok(result);
             }
             Answer::Writable => {
-                worker.piece.resize(bytes as usize, 0);
+                sys::buffer::resize(&mut worker.piece, bytes as usize);
                 memory.read(at, &mut worker.piece).map_err(bad_buffer)?;
                 let write = |client: &mut Client| {
                     client.write(caller, fd, offset, &worker.piece)?;

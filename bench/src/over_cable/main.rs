@@ -208,7 +208,7 @@ fn bench(options: &Options) -> Result<()> {
         if is_wanted(COSTS) {
             let pair = Rack::pair(*shape)?;
             for (name, check) in costs::CHECKS {
-                let ratios = (0..options.runs).map(|_| check(&pair, costs::route(shape)));
+                let ratios = (0..options.runs).map(|_| check(&pair, costs::distance(shape)));
                 show(COSTS, name, &ratios.collect::<Result<Vec<_>>>()?, "");
             }
         }

@@ -141,7 +141,7 @@ pub fn copy_uninheritable(
     let mut all = Vec::with_capacity(contents.len());
     for (run, own) in &parts {
         let from = all.len();
-        all.resize(from + run.bytes() as usize, 0);
+        sys::buffer::resize(&mut all, from + run.bytes() as usize);
         match own {
             Some(own) => all[from..].copy_from_slice(own),
             None => read(run.start, &mut all[from..])?,

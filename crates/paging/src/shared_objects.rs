@@ -197,7 +197,7 @@ impl ObjectCopy {
             twin[..self.twin.len()].copy_from_slice(&self.twin);
             self.twin = twin;
         } else {
-            self.twin.resize(bytes, 0);
+            sys::buffer::resize(&mut self.twin, bytes);
         }
         let blocks = bytes.div_ceil(BLOCK_BYTES);
         self.is_filled.resize(blocks, false);

@@ -114,7 +114,10 @@ impl Memory {
         base.check(run)?;
         let mut buffer = Vec::new();
         for at in (run.start..run.end()).step_by(CONTENT_BYTES_MAX) {
-            buffer.resize(CONTENT_BYTES_MAX.min((run.end() - at) as usize), 0);
+            sys::buffer::resize(
+                &mut buffer,
+                CONTENT_BYTES_MAX.min((run.end() - at) as usize),
+            );
             base.file.read_exact_at(&mut buffer, at)?;
             self.file.write_all_at(&buffer, at)?;
         }

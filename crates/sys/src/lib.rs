@@ -6,6 +6,7 @@
 //! which pid, and what to do.
 
 pub mod atomic_words;
+pub mod buffer;
 pub mod confinement;
 pub mod cpuid;
 pub mod errno;

@@ -204,7 +204,7 @@ impl Stored {
         pages.try_reserve_exact(self.image.page_bytes() as usize)?;
         for run in &self.image.pages {
             let done = pages.len();
-            pages.resize(done + run.bytes() as usize, 0);
+            sys::buffer::resize(&mut pages, done + run.bytes() as usize);
             self.read(run.start, &mut pages[done..])?;
         }
         Ok((self.image.clone(), pages))

@@ -83,7 +83,7 @@ fn move_bytes(
             .min(room)
             .min(PIECE_BYTES)
             .min(MOVED_BYTES_MAX - moved);
-        piece.resize(bytes as usize, 0);
+        sys::buffer::resize(&mut piece, bytes as usize);
         let got = source.read_some(from_at, &mut piece);
         let put = target.write_some(to_at, &piece[..got]) as u64;
         moved += put;

@@ -123,7 +123,7 @@ impl<'a> Source<'a> {
     fn read(&self, run: PageRun, out: &mut Vec<u8>) -> io::Result<()> {
         let from = out.len();
         let bytes = (run.count * PAGE_BYTES) as usize;
-        out.resize(from + bytes, 0);
+        sys::buffer::resize(out, from + bytes);
         let mut done = self.read_inherited(run, &mut out[from..]).unwrap_or(0);
         while done < bytes {
             let (at, rest) = (run.start + done as u64, &mut out[from + done..]);

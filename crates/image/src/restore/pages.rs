@@ -42,7 +42,7 @@ impl Pages<'_> {
         match self {
             Pages::Bytes(all) => Ok(&all[offset..offset + bytes]),
             Pages::Stored(read) => {
-                buffer.resize(bytes.min(PIECE_BYTES), 0);
+                sys::buffer::resize(buffer, bytes.min(PIECE_BYTES));
                 read(at, buffer).map(|()| &buffer[..])
             }
         }

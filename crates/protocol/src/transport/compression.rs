@@ -199,7 +199,7 @@ impl Packer {
         let (begun, cpu_before) = (Instant::now(), cpu_time());
         let (payload, at) = (&buffer[start..], start + HEADER_BYTES);
         let bytes = payload.len();
-        self.packed.resize(at + get_maximum_output_size(bytes), 0);
+        sys::buffer::resize(&mut self.packed, at + get_maximum_output_size(bytes));
         let room = &mut self.packed[at..];
         let (format, block) = match method.level() {
             None => (
@@ -276,7 +276,7 @@ impl Unpacker {
         if bytes > PAYLOAD_BYTES_MAX {
             return Err(LaneError::Refused("packed payload longer than allowed"));
         }
-        out.resize(bytes, 0);
+        sys::buffer::resize(out, bytes);
         let unpacked = match format {
             LZ4 => decompress_into(block, out).ok(),
             ZSTD => decompress_to_buffer(block, out.as_mut_slice()).ok(),

@@ -285,7 +285,7 @@ impl Receiver {
         if self.buffer.len() < wanted_bytes {
             let bytes = wanted_bytes.next_power_of_two().min(RECORD_BYTES_MAX);
             self.buffer.reserve_exact(bytes - self.buffer.len());
-            self.buffer.resize(bytes, 0);
+            sys::buffer::resize(&mut self.buffer, bytes);
         }
     }
 

@@ -39,16 +39,6 @@ impl Secret {
         }
     }
 
-    /// Returns bytes for one `purpose` and `subject` that tell nothing of the secret, or of those for others: HMAC-SHA-256.
-    pub(crate) fn derive(&self, purpose: &str, subject: &[u8; 32]) -> [u8; 32] {
-        let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &self.0);
-        let mut derived = [0; 32];
-        derived.copy_from_slice(
-            ring::hmac::sign(&key, &[purpose.as_bytes(), subject].concat()).as_ref(),
-        );
-        derived
-    }
-
     /// 64 lower-case hexadecimal digits.
     pub fn to_hex(&self) -> String {
         to_hex(&self.0)

@@ -111,7 +111,7 @@ impl Sender {
     pub fn begin_sized(&mut self, bytes: usize) -> &mut Vec<u8> {
         self.finish();
         self.buffer.reserve(PAYLOAD_START + bytes + TAG_BYTES);
-        self.buffer.resize(PAYLOAD_START + bytes, 0);
+        sys::buffer::resize(&mut self.buffer, PAYLOAD_START + bytes);
         self.begun = true;
         &mut self.buffer
     }

@@ -91,7 +91,7 @@ impl Files {
         let (to, mut buffer) = (RefCell::new(to), Vec::new());
         let write_at = |bytes: &[u8], at| to.borrow_mut().send_bytes(bytes, at);
         saved::write(write_at, &handover.salvage, &[], |piece: Piece| {
-            buffer.resize(piece.bytes, 0);
+            sys::buffer::resize(&mut buffer, piece.bytes);
             let spool = spools.get(&piece.spool).ok_or(io::ErrorKind::NotFound)?;
             spool.read(&mut buffer, piece.offset)?;
             write_at(&buffer, piece.at)

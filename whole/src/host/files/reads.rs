@@ -36,7 +36,7 @@ impl Files {
         for extent in extents {
             let (Extent::Home(_, range) | Extent::Spool(_, range) | Extent::Hole(range)) = &extent;
             let start = data.len();
-            data.resize(start + (range.end - range.start) as usize, 0);
+            sys::buffer::resize(&mut data, start + (range.end - range.start) as usize);
             match &extent {
                 Extent::Hole(_) => {}
                 Extent::Spool(..) => spool

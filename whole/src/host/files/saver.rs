@@ -70,7 +70,7 @@ impl Snapshot {
             let mut copied = Vec::new();
             let copy = |piece: Piece| {
                 if piece.at >= *moved {
-                    buffer.resize(piece.bytes, 0);
+                    sys::buffer::resize(&mut buffer, piece.bytes);
                     match *moved {
                         0 => spool(&piece)?.read(&mut buffer, piece.offset)?,
                         _ => spool(&piece)?.read_rest(&mut buffer, piece.offset)?,

@@ -394,7 +394,7 @@ impl Replay<'_> {
         }
         let mut buffer = Vec::new();
         for (start, bytes) in super::written_pieces(outcome) {
-            buffer.resize(bytes, 0);
+            sys::buffer::resize(&mut buffer, bytes);
             self.source.read_exact_at(&mut buffer, offset)?;
             file.write_all_at(&buffer, start)?;
             offset += bytes as u64;
