@@ -11,7 +11,6 @@ pub(crate) mod idle;
 mod mounts;
 mod network_mounts;
 mod notifier;
-pub(crate) mod outputs;
 mod private_descriptors;
 pub(crate) mod reservations;
 

@@ -63,7 +63,6 @@ impl Files {
             contents: Contents {
                 files: Arc::clone(&local),
                 cache,
-                delegations: Arc::clone(&delegations),
                 evictor: Arc::new(evictor),
                 locks: Mutex::default(),
             },

@@ -367,22 +367,8 @@ def threads():
     assert found == [True] * (TIMES + 2)
 
 
-def outputs():
-    """As rustc does with its object files: 20 files of 0.1 to 2 MB are written, then examined, read and mapped."""
-    for count in range(1, 21):
-        name, content = f"{count}.o", os.urandom(count * 100_000)
-        with open(name, "wb") as file:
-            file.write(content)
-        for _ in range(5):
-            assert os.stat(name).st_size == len(content)
-            with open(name, "rb") as file:
-                assert file.read() == content
-        with open(name, "rb") as file:
-            assert mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)[:] == content
-
-
 def changed_output():
-    """Neither the host's copy nor a digest outlasts a change that keeps the length."""
+    """No digest outlasts a change that keeps the length."""
     with open("changed.o", "wb") as file:
         file.write(bytes(100_000))
     for count in range(1, 4):

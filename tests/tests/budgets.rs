@@ -43,7 +43,7 @@ fn cost(cluster: &Cluster, job: &str) -> Cost {
 }
 
 /// Each habit, with the most round trips that it may take.
-const HABITS: [(&str, u64); 23] = [
+const HABITS: [(&str, u64); 22] = [
     ("capture", 260),
     ("capture_after_fork", 500),
     ("discarded", 30),
@@ -51,7 +51,6 @@ const HABITS: [(&str, u64); 23] = [
     ("duplicate_locked", 60),
     ("poll", 90),
     ("threads", 260),
-    ("outputs", 90),
     ("changed_output", 120),
     ("reports", 320),
     ("full_pipe", 260),

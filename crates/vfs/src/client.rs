@@ -135,7 +135,6 @@ pub struct Client {
 #[derive(Default)]
 struct Shared {
     options: Options,
-    outputs: written::Outputs,
     dentries: Dentries,
     blocks: blocks::Blocks,
     log: Log,

@@ -14,7 +14,7 @@ pub const DATA_MAX: u64 = 1 << 20;
 /// Longest file that a host keeps for later jobs when a guest has read all of it.
 pub const KEPT_MAX: u64 = 64 << 20;
 /// Longest file of which a host keeps what its guest has written.
-pub const WRITTEN_MAX: u64 = 16 << 20;
+pub(crate) const WRITTEN_MAX: u64 = 16 << 20;
 /// Most bytes that a host requests before it has received them, for one file.
 pub const WINDOW_MAX: u64 = 32 << 20;
 /// Most bytes in one [`DeputyCall::Write`]: they reach a pipe whole, pipe(7).
@@ -227,8 +227,6 @@ pub enum DeputyCall {
     Name { tid: i32, name: [u8; 16] },
     /// Closes a descriptor.
     Close(i32),
-    /// Closes a file that the guest has written, and whose content the host has.
-    CloseOutput(i32),
     /// Sets the offset.
     Seek { fd: i32, offset: u64 },
     /// Sets `FD_CLOEXEC`.
@@ -262,8 +260,6 @@ pub struct Ask {
     pub newborn: bool,
     /// The attributes of the files behind these descriptors.
     pub attrs: [Option<i32>; 2],
-    /// The file that was written by this descriptor, which the call closes. The host has its content.
-    pub output: Option<i32>,
 }
 
 /// The part of an [`Ask`] about an open file.

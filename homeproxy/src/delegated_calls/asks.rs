@@ -20,7 +20,6 @@ use vfs::messages::{Ask, AskFile, Content, DelegationId, Granted, Kind, Need, Op
 use super::{previews, sample, streams, view};
 use crate::delegations::files::{Length, attrs_at, attrs_of};
 use crate::delegations::idle::Readiness;
-use crate::delegations::outputs::Output;
 use crate::delegations::reservations::{Credit, credit_max};
 use crate::file_facts::file_systems;
 use crate::job::Job;
@@ -29,8 +28,6 @@ use crate::process::deputy::{Delegable, Deputy, DeputyThread};
 /// A file of up to so many bytes comes whole with its delegation, a longer one with its first bytes.
 const WHOLE_BYTES_MAX: u64 = 128 << 10;
 const HEAD_BYTES: u64 = 32 << 10;
-/// A shorter one comes even to the host that has written it.
-const SMALL_BYTES: u64 = 4096;
 /// The first bytes of a program or a library, which is mapped.
 const ELF_BYTES: usize = 4096;
 /// Fewest unread bytes that are worth a search of all processes for other users of an offset.
@@ -64,9 +61,6 @@ pub(crate) fn grant(
             false => open_file(job, thread, fd, asked),
         }
     };
-    if let Some(fd) = ask.output {
-        offer_output(job, deputy, fd);
-    }
     let attrs =
         |fd: Option<i32>| attrs_at(&CString::new(format!("/proc/{}/fd/{}", thread.tid, fd?)).ok()?);
     let begun = next_moment();
@@ -102,18 +96,6 @@ fn idle(job: &Job, deputy: &Deputy, fd: i32) -> Option<OpenFile> {
         kind: Opened::Idle,
         ..OpenFile::default()
     })
-}
-
-/// Delegates the file that a guest has just written and closed as `fd`, if that will probably be read.
-pub(super) fn offer_output(job: &Job, deputy: &Deputy, fd: i32) {
-    let host = &deputy.host;
-    if job.setup.path_cache && host.may_resolve.load(SeqCst) {
-        job.delegations.grant(host, |server| {
-            if let Some(path) = server.files.outputs.path_of((deputy.pid, fd)) {
-                server.offer_output(host.number, path.as_os_str().as_bytes());
-            }
-        });
-    }
 }
 
 fn path_of(file: &File) -> Option<std::path::PathBuf> {
@@ -196,15 +178,7 @@ fn open_file(job: &Job, thread: &DeputyThread, fd: i32, asked: AskFile) -> Optio
         if attrs.size() == 0 && file.offset.is_some() && !is_held {
             let host = &deputy.host;
             let examine = |files: &mut crate::delegations::files::Files, id| {
-                let (writer, path) = ((deputy.pid, fd), path_of(&theirs)?);
-                let inode = files.examine_written(id, &theirs, &length)?;
-                files.outputs.add(Output {
-                    host: host.number,
-                    writer,
-                    path,
-                    attrs,
-                });
-                Some(inode)
+                files.examine_written(id, &theirs, &length)
             };
             file.inode = job
                 .delegations
@@ -226,7 +200,7 @@ fn for_reading(
     let host = &deputy.host;
     let path = path_of(theirs).filter(|path| path.is_absolute());
     let resolves = job.setup.path_cache && host.may_resolve.load(SeqCst);
-    let (id, ours, is_hashed, writer) = job.delegations.grant(host, |server| {
+    let (id, ours, is_hashed) = job.delegations.grant(host, |server| {
         let named = (path.as_ref().filter(|_| resolves))
             .and_then(|path| server.grant(host.number, path.as_os_str().as_bytes(), Need::Open));
         let named = named
@@ -245,12 +219,10 @@ fn for_reading(
             }
         );
         let ours = server.files.readable(id)?;
-        Some((id, ours, is_hashed, server.files.outputs.host_of(attrs)))
+        Some((id, ours, is_hashed))
     })?;
     // A file with a digest is fetched whole or not at all, so that the host can store it.
     let bytes = match attrs.size().saturating_sub(offset) {
-        // A wrong guess would cost a round trip, which a few bytes are not worth.
-        SMALL_BYTES.. if is_hashed && writer == Some(host.number) => 0,
         rest @ ..=WHOLE_BYTES_MAX => rest,
         _ if is_hashed => ELF_BYTES as u64,
         _ => HEAD_BYTES,

@@ -114,11 +114,6 @@ fn make(job: &Job, thread: &DeputyThread, made: DeputyCall, file: Option<&File>)
             0
         }
         DeputyCall::Close(fd) => close(job, thread, fd),
-        DeputyCall::CloseOutput(fd) => {
-            let result = close(job, thread, fd);
-            super::asks::offer_output(job, &thread.deputy, fd);
-            result
-        }
         DeputyCall::Seek { fd, offset } => {
             crate::procfs::note_offset(thread, fd);
             call(thread, libc::SYS_lseek, &[], |_| [fd as u64, offset])

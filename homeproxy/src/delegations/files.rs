@@ -24,7 +24,7 @@ use sys::limits;
 use vfs::attrs::{Attrs, MASK};
 use vfs::listing::{Listing, may_be_hidden};
 use vfs::messages::{
-    Content, DATA_MAX, Delegation, DelegationId, Digest, Inode, KEPT_MAX, Kind, Need, WRITTEN_MAX,
+    Content, DATA_MAX, Delegation, DelegationId, Digest, Inode, KEPT_MAX, Kind, Need,
 };
 use vfs::server::{Change, FileSystem};
 
@@ -33,7 +33,6 @@ use super::files::network::NetworkPath;
 use super::idle::Readiness;
 use super::mounts::Mounts;
 use super::notifier::Notifier;
-use super::outputs::Outputs;
 use crate::file_facts::file_systems;
 use crate::file_facts::writers;
 
@@ -110,7 +109,6 @@ pub(crate) struct Files {
     open: HashMap<DelegationId, Arc<File>>,
     /// For each idle descriptor its [`Readiness`].
     idle: HashMap<DelegationId, OwnedFd>,
-    pub(crate) outputs: Outputs,
     /// Those on network file systems, and the bytes of their copies.
     network: HashMap<DelegationId, NetworkPath>,
     copied_bytes: u64,
@@ -449,7 +447,7 @@ impl Files {
             || attrs.mode() & libc::S_IXUSR != 0 && attrs.size() <= KEPT_MAX
             || memchr::memmem::find(canonical, b".so").is_some()
             || attrs.size() <= LARGE_BYTES_MAX
-                && (self.outputs.host_of(attrs).is_some() || self.digests.has(file))
+                && self.digests.has(file)
                 && file_systems::free_bytes(file) > Some(LARGE_ROOM * LARGE_BYTES_MAX)
     }
 
@@ -644,10 +642,7 @@ impl FileSystem for Files {
         let mut hash = || {
             let (attrs, file) = (self.watched.get(&id)?.attrs, file.as_ref()?);
             let mount = self.mounts.get(attrs.mount())?;
-            let is_output = attrs.size() > DATA_MAX && self.outputs.host_of(&attrs).is_some();
-            let (hash, mapped) = self
-                .digests
-                .of_unwritten(file, if is_output { WRITTEN_MAX } else { DATA_MAX })?;
+            let (hash, mapped) = self.digests.of_unwritten(file, DATA_MAX)?;
             Some(Digest {
                 hash,
                 device: mapped.device,

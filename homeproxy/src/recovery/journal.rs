@@ -257,7 +257,7 @@ impl Journal {
             | DeputyCall::SetCloexec { fd, .. } => (Some(fd), None),
             DeputyCall::Ignore { .. } | DeputyCall::Name { .. } => (None, None),
             DeputyCall::Write { fd, .. } => return self.prints_to(fd) || self.owns(fd),
-            DeputyCall::Replace { .. } | DeputyCall::CloseOutput(_) => return false,
+            DeputyCall::Replace { .. } => return false,
         };
         self.opened.extend(made);
         let Some(fd) = used.filter(|fd| !self.owns(*fd)) else {

@@ -19,13 +19,11 @@ use vfs::messages::DATA_MAX;
 use super::cache_writer::CacheWriter;
 use super::download::{self, Download};
 use super::eviction::Evictor;
-use crate::delegations::Delegations;
 use crate::lanes::client::CallLane;
 
 pub(crate) struct Contents {
     pub(crate) files: Arc<LocalFiles>,
     pub(crate) cache: Option<Arc<CacheWriter>>,
-    pub(crate) delegations: Arc<Delegations>,
     pub(crate) evictor: Arc<Evictor>,
     /// A lock for each digest, held while that content is searched or fetched.
     pub(crate) locks: Mutex<HashMap<[u8; 32], Arc<Mutex<()>>>>,
@@ -131,13 +129,6 @@ impl Contents {
             .ok()
     }
 
-    /// Returns the content of `wanted` if a guest has written it.
-    fn output(&self, wanted: &FileIdentity) -> Option<Piece> {
-        let all = self.delegations.with(|client| client.outputs(wanted.bytes));
-        all.into_iter()
-            .find(|content| blake3::hash(content) == wanted.digest)
-    }
-
     fn in_turn<T>(&self, wanted: &FileIdentity, work: impl FnOnce() -> T) -> T {
         let own = Arc::clone(lock(&self.locks).entry(wanted.digest).or_default());
         let _turn = lock(&own);
@@ -154,12 +145,7 @@ impl Contents {
 
     fn search(&self, wanted: &FileIdentity) -> Option<Arc<File>> {
         let own = has_own_files().then(|| self.files.find(wanted));
-        own.flatten().or_else(|| self.copy(wanted))
-    }
-
-    fn copy(&self, wanted: &FileIdentity) -> Option<Arc<File>> {
-        self.cached(wanted)
-            .or_else(|| self.adopt(wanted, &[self.output(wanted)?]))
+        own.flatten().or_else(|| self.cached(wanted))
     }
 
     fn cached(&self, wanted: &FileIdentity) -> Option<Arc<File>> {
@@ -185,7 +171,7 @@ impl Contents {
         if source.size > DATA_MAX {
             // A new file of this node may be home's very file, which must not stay open here.
             let search = || match self.files.has_new_own(&wanted) {
-                true => self.copy(&wanted),
+                true => self.cached(&wanted),
                 false => self.search(&wanted),
             };
             return read_part(
@@ -199,16 +185,14 @@ impl Contents {
         let own = has_own_files()
             .then(|| self.files.open_own(&wanted))
             .flatten();
-        own.and_then(checked)
-            .or_else(|| Some(self.output(&wanted)?.to_vec()))
-            .or_else(|| {
-                let store = &self.cache.as_ref()?.store;
-                let content = checked(store.get(&wanted.digest)?);
-                if content.is_none() {
-                    store.remove(&wanted.digest);
-                }
-                content
-            })
+        own.and_then(checked).or_else(|| {
+            let store = &self.cache.as_ref()?.store;
+            let content = checked(store.get(&wanted.digest)?);
+            if content.is_none() {
+                store.remove(&wanted.digest);
+            }
+            content
+        })
     }
 
     /// Keeps content for later jobs.

@@ -86,7 +86,6 @@ impl FdTable {
             {
                 ask.descriptors = self.miss(fd, 0).file.is_some();
             }
-            Command::Close => ask.output = self.ends_output(fd).then_some(fd),
             _ => {}
         }
         ask

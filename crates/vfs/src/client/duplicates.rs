@@ -12,7 +12,6 @@ impl DeputyCall {
             Dup { from, fd, .. } | Replace { from, fd, .. } => [from, fd].contains(&named),
             Open { fd, .. }
             | Close(fd)
-            | CloseOutput(fd)
             | Seek { fd, .. }
             | SetCloexec { fd, .. }
             | Write { fd, .. } => fd == named,
@@ -91,13 +90,6 @@ impl FdTable {
         self.open.as_mut().map(|open| open.insert(fd));
     }
 
-    /// Whether `fd` is the last descriptor of a file whose content the host has, because the process has written it.
-    pub(super) fn ends_output(&self, fd: i32) -> bool {
-        let description = self.description(fd).filter(|of| of.fds == [fd]);
-        let written = description.and_then(|of| of.written.as_ref());
-        written.is_some_and(|written| !written.is_empty())
-    }
-
     /// Whether the close of `fd` may be deferred although others can notice it.
     fn may_close_late(&mut self, shared: &Shared, caller: &Caller, fd: i32) -> bool {
         // The first close of a written file is made at home: it tells a process whose writes fail.
@@ -117,13 +109,9 @@ impl FdTable {
     pub(super) fn close(&mut self, shared: &mut Shared, caller: &Caller, fd: i32) -> Option<()> {
         let (is_pipe, is_flushed) = self.description(fd).map(|of| (of.is_pipe, of.is_flushed))?;
         let cannot_fail = is_pipe || is_flushed || self.file(fd).is_some();
-        let mut call = DeputyCall::Close(fd);
         if !(self.is_private_input(fd) || cannot_fail && self.is_redundant(shared, fd)) {
             if !self.may_close_late(shared, caller, fd) {
                 return None;
-            }
-            if self.ends_output(fd) {
-                call = DeputyCall::CloseOutput(fd);
             }
             self.return_file(shared, self.key(fd)?);
             self.deferred.add_to_deputy();
@@ -132,7 +120,7 @@ impl FdTable {
         let is_unused = self.is_at_home(fd) && self.file(fd).is_some_and(|file| !file.is_used);
         self.unused_opens = self.unused_opens.saturating_add(is_unused.into());
         if self.remove(shared, fd) {
-            self.pending.push(call);
+            self.pending.push(DeputyCall::Close(fd));
         }
         Some(())
     }

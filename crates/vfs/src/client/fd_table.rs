@@ -232,7 +232,6 @@ impl FdTable {
                 .into_iter()
                 .chain(last.idle)
                 .for_each(|id| shared.release(id));
-            shared.outputs.add(last.written.unwrap_or_default());
         }
     }
 

@@ -1,21 +1,15 @@
 //! What a host knows of files because its guests have written them.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::fd_table::{Description, FdTable, Key};
-use super::{Caller, Client, Piece, Shared};
+use super::{Caller, Shared};
 use crate::attrs::Attrs;
 use crate::messages::{Ask, Op, WRITTEN_MAX};
 
 /// Most bytes in the copies of a process's open files, which is checked whenever one reaches another step.
 const OPEN_BYTES_MAX: usize = 64 << 20;
 const OPEN_STEP_BYTES: usize = 256 << 10;
-/// Most bytes and files that are kept after their close.
-const OUTPUT_BYTES_MAX: usize = 64 << 20;
-const OUTPUTS_MAX: usize = 1024;
-/// Most files of one length that are compared with a digest.
-const CANDIDATES_MAX: usize = 16;
 /// Longest hole that a copy fills with zeros.
 const HOLE_MAX: u64 = 1 << 20;
 /// Granularity of the times of an empty file without a name: so many RTTs, and at most that long.
@@ -169,36 +163,6 @@ impl FdTable {
                 (of.attrs, of.is_examined) = (Some(*attrs), false);
             }
         }
-    }
-}
-
-/// The content of the last files that guests have written and closed. It serves only where a digest from home proves it.
-#[derive(Default)]
-pub(super) struct Outputs {
-    files: VecDeque<Piece>,
-    bytes: usize,
-}
-
-impl Outputs {
-    pub(super) fn add(&mut self, mut content: Vec<u8>) {
-        content.shrink_to_fit();
-        self.bytes += content.len();
-        self.files
-            .extend((!content.is_empty()).then(|| content.into()));
-        while self.bytes > OUTPUT_BYTES_MAX || self.files.len() > OUTPUTS_MAX {
-            self.bytes -= self.files.pop_front().map_or(0, |oldest| oldest.len());
-        }
-    }
-}
-
-impl Client {
-    /// Returns what guests have lately written into files of `size` bytes, newest first.
-    pub fn outputs(&self, size: u64) -> Vec<Piece> {
-        let all = self.shared.outputs.files.iter().rev();
-        all.filter(|file| file.len() as u64 == size)
-            .take(CANDIDATES_MAX)
-            .cloned()
-            .collect()
     }
 }
 

@@ -122,13 +122,6 @@ impl<F: FileSystem> Server<F> {
         }
     }
 
-    /// Grants `host` a file that its guest has just written, if guests have missed others with its ending.
-    pub fn offer_output(&mut self, host: HostId, at: &[u8]) {
-        if self.expects_type(host, at) && self.files.load() < FULL_FOR_GUESSES {
-            self.grant(host, at, Need::Open);
-        }
-    }
-
     /// Offers the content of a file that a guest only examines, if guests have opened others with its ending. A compiler
     /// examines each header before it opens it, which would be a second miss.
     fn expect_open(&mut self, host: HostId, at: &[u8]) {

@@ -105,7 +105,7 @@ impl Simulation {
             }
             Op::Deputy {
                 pid,
-                call: DeputyCall::Close(_) | DeputyCall::CloseOutput(_),
+                call: DeputyCall::Close(_),
             } => self.processes[pid as usize].queued += 1,
             Op::Forget(id) => self.server.forget(0, id),
             _ => {}
