@@ -1,5 +1,6 @@
 //! The container's processes, as its `/proc` shows them.
 
+use std::fmt::Display;
 use std::fs::{self, File};
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::MetadataExt;
@@ -92,12 +93,19 @@ impl Processes {
         }
     }
 
+    /// Returns the path of a file in the container's `/proc`.
+    fn path(&self, name: impl Display) -> String {
+        format!("/proc/self/fd/{}/{name}", self.proc.as_raw_fd())
+    }
+
+    fn read(&self, thread: impl Display, file: &str) -> Option<String> {
+        proc_text::read(self.path(format_args!("{thread}/{file}"))).ok()
+    }
+
     /// Returns the directory of each process but the init.
     fn directories(&self) -> impl Iterator<Item = (i32, String)> {
-        let proc = format!("/proc/self/fd/{}", self.proc.as_raw_fd());
-        let pids = proc_text::numbers_in(proc.clone()).into_iter().flatten();
-        pids.filter(|pid| *pid > 1)
-            .map(move |pid| (pid, format!("{proc}/{pid}")))
+        let pids = proc_text::numbers_in(self.path("")).into_iter().flatten();
+        pids.filter(|pid| *pid > 1).map(|pid| (pid, self.path(pid)))
     }
 
     /// Sends a `signal` to the process with this id and start.
@@ -117,13 +125,9 @@ impl Processes {
 
     /// Returns the process of a job that has a thread with this id. It may be waiting for the replica.
     pub(super) fn identify(&self, thread: i32) -> Option<Identity> {
-        let proc = format!("/proc/self/fd/{}", self.proc.as_raw_fd());
-        let status = proc_text::read(format!("{proc}/{thread}/status")).ok()?;
-        let pid = proc_text::status_field(&status, "Tgid:")?
-            .trim()
-            .parse()
-            .ok()?;
-        let text = proc_text::read(format!("{proc}/{pid}/stat")).ok()?;
+        let status = self.read(thread, "status")?;
+        let pid = proc_text::status_field(&status, "Tgid:")?.parse().ok()?;
+        let text = self.read(pid, "stat")?;
         let stat = Stat::of(&text);
         Some(Identity {
             pid,
@@ -138,11 +142,7 @@ impl Processes {
 
     /// Returns the session and the parent of a thread, which may be waiting for the replica.
     pub(super) fn session(&self, thread: u32) -> Option<(i32, u32)> {
-        let status = proc_text::read(format!(
-            "/proc/self/fd/{}/{thread}/status",
-            self.proc.as_raw_fd()
-        ))
-        .ok()?;
+        let status = self.read(thread, "status")?;
         let first = |name| {
             proc_text::status_field(&status, name)?
                 .split_whitespace()
@@ -156,10 +156,7 @@ impl Processes {
 
     /// Whether a thread is of `mkdir -p`. That is content with a directory that exists.
     pub(super) fn makes_parents(&self, thread: u32) -> bool {
-        let own = self.proc.as_raw_fd();
-        let read = |file| {
-            proc_text::bytes(format!("/proc/self/fd/{own}/{thread}/{file}")).unwrap_or_default()
-        };
+        let read = |file| self.read(thread, file).unwrap_or_default().into_bytes();
         let is_option = |word: &[u8]| match word {
             [b'-', b'-', ..] => word == b"--parents",
             [b'-', letters @ ..] => letters.contains(&b'p'),
@@ -190,7 +187,7 @@ impl Processes {
                 let text =
                     proc_text::read(format!("{directory}/task/{thread}/stat")).unwrap_or_default();
                 let stat = Stat::of(&text);
-                stat.name() != Some("homenode-leader")
+                stat.name() != Some(LEADER)
                     && (stat.get(Field::State)).is_some_and(|state: char| !"TtZX".contains(state))
             })
         };
@@ -257,14 +254,10 @@ impl Processes {
 
     /// Returns the line of proc_pid_syscall(5) for a thread.
     pub(super) fn call(&self, thread: i32) -> Option<String> {
-        let line = proc_text::read(format!(
-            "/proc/self/fd/{}/{thread}/syscall",
-            self.proc.as_raw_fd()
-        ));
-        Some(line.ok()?.trim_end().to_owned())
+        Some(self.read(thread, "syscall")?.trim_end().to_owned())
     }
 
-    /// The same with the files that are mapped.
+    /// Returns the files that have [descriptors](Self::descriptors), and those that are mapped.
     pub(super) fn open_files(self: &Arc<Self>, group: Option<i32>) -> OpenFiles {
         // In this order, because a program maps a file before it closes it.
         let mut open = self.descriptors(group);
@@ -302,8 +295,7 @@ impl Processes {
 
     /// Whether the init has begun to exit, which kills all others.
     pub(super) fn are_dying(&self) -> bool {
-        let text = proc_text::read(format!("/proc/self/fd/{}/1/stat", self.proc.as_raw_fd()));
-        Stat::of(&text.unwrap_or_default()).is_exiting()
+        Stat::of(&self.read(1, "stat").unwrap_or_default()).is_exiting()
     }
 
     /// Describes the jobs' processes. Reading their arguments can wait for the replica.

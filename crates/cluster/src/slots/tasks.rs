@@ -57,11 +57,6 @@ impl Slots {
             .for_each(|program| self.kinds.keep(program));
     }
 
-    /// Whether that is known of the program of process `pid`.
-    pub fn is_kept_at_home(&self, pid: Pid) -> bool {
-        (self.processes.get(&pid)).is_some_and(|process| self.kinds.is_kept(process.program))
-    }
-
     /// The program at which process `pid` waits has to start at home, this time.
     pub fn bind(&mut self, pid: Pid) {
         (self.processes.entry(pid)).and_modify(|process| process.task.is_bound = true);
