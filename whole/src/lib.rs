@@ -17,9 +17,9 @@
 //! | on the host | at home |
 //! |---|---|
 //! | 1. `host/fuse/writes.rs` | 5. `deputy/log_receiver.rs` |
-//! | 2. `host/files/writes.rs` | 6. `deputy/mirror/log.rs` |
-//! | 3. `host/files/spool.rs` | 7. `deputy/mirror/writes.rs` |
-//! | 4. `host/files/log_sender.rs` | |
+//! | 2. `host/files/writes.rs` | 6. `deputy/mirror/applying/log.rs` |
+//! | 3. `host/files/spool.rs` | 7. `deputy/mirror/applying/writes.rs` |
+//! | 4. `host/log_sender.rs` | |
 #![forbid(unsafe_code)]
 
 mod client;
