@@ -22,7 +22,14 @@ if [ "${1:-}" = --long ]; then
     fi
 fi
 
-say() { printf '\n== %s (at %d:%02d)\n' "$*" $((SECONDS / 60)) $((SECONDS % 60)); }
+clock() { printf '%3d:%02d' $(($1 / 60)) $(($1 % 60)); }
+phases='' phase='' began=0
+# Ends a phase, and begins the one with this name.
+say() {
+    [ -z "$phase" ] || phases+="$(clock $((SECONDS - began)))  $phase"$'\n'
+    phase=$* began=$SECONDS
+    printf '\n== %s\n' "$*"
+}
 fail() { printf 'test.sh: %s\n' "$*" >&2; exit 1; }
 
 # The tests give this PATH to what they run (tests/src/lib.rs), so tools must be there.
@@ -150,6 +157,8 @@ fi
 export PROPTEST_RNG_SEED=${SEED:-1}
 rm -f target/nextest/not-run.txt
 conclude() { # STATUS, WHAT
+    say 'the time of each phase'
+    echo "$phases$(clock $SECONDS)  in all"
     say "$2 $([ "$1" = 0 ] && echo passed || echo failed); $(cat target/nextest/not-run.txt 2> /dev/null || echo 'the run was cut short')"
     exit "$1"
 }

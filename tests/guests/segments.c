@@ -32,10 +32,9 @@ static void count(long *at)
         __atomic_add_fetch(at, 1, __ATOMIC_SEQ_CST);
 }
 
-/* Some have inherited the segment, others find it by its key. */
-static void together(void)
+/* Some have inherited the segment, others find it by its key if it has one. */
+static void together(key_t key)
 {
-    key_t key = 0x484e0000 + getpid();
     int id = make(key, 3 * PAGE + 100);
     EQUAL(users(id), 0);
     long *sum = attach(id, NULL, 0);
@@ -44,7 +43,7 @@ static void together(void)
     for (int i = 0; i < WORKERS; i++) {
         workers[i] = CHILD(count(sum); pause_ms(20); count(sum + 1));
         workers[WORKERS + i] = CHILD(
-            OKAY(shmdt(sum)); int found = (int)OKAY(shmget(key, 0, 0)); EQUAL(found, id);
+            OKAY(shmdt(sum)); int found = key == IPC_PRIVATE ? id : (int)OKAY(shmget(key, 0, 0)); EQUAL(found, id);
             long *own = attach(found, NULL, 0); count(own); pause_ms(20); count(own + 1); OKAY(shmdt(own)));
     }
     for (int i = 0; i < 2 * WORKERS; i++)
@@ -108,7 +107,10 @@ int main(int count, char **arguments)
     (void)count;
     if (getenv("SEGMENT"))
         return strstr(file_text("/proc/self/maps"), "/SYSV") != NULL;
-    together();
+    together(IPC_PRIVATE);
+    /* A segment with a key takes its users home. */
+    pid_t with_key = CHILD(together(0x484e0000 + getpid()));
+    EXITS(with_key, 0);
     places();
     executed(arguments);
     return ok("segments");

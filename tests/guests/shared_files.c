@@ -44,7 +44,8 @@ static void work(const char *name)
 static void together(void)
 {
     char name[64];
-    snprintf(name, sizeof name, "/homenode-files-%d", getpid());
+    /* As Python names them: a guest may write such a semaphore. */
+    snprintf(name, sizeof name, "/mp-homenode-files-%d", getpid());
     sem_t *guard = sem_open(name, O_CREAT | O_EXCL, 0600, 1);
     CHECK(guard != SEM_FAILED);
     int fd = (int)OKAY(open("counters", O_RDWR | O_CREAT | O_TRUNC, 0600));

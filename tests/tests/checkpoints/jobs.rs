@@ -40,7 +40,10 @@ fn case(script: &str) -> Case {
     let programs = mosexec().with_file_name("");
     Case::script("bash", &format!("{PRELUDE}{script}"))
         .env("PROGRAMS", &programs.to_string_lossy())
-        .env("TREE", &guest_program("checkpoint_tree").to_string_lossy())
+        .env(
+            "TREE",
+            &homenode_tests::linker(guest_program("checkpoint_tree")).to_string_lossy(),
+        )
         .env(
             "LINKER",
             &homenode_tests::linker("python3").to_string_lossy(),

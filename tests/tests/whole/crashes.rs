@@ -153,7 +153,7 @@ END
 
 fn on_a_filled_disk(script: &str) -> String {
     output(&format!(
-        "{FILLED}cat filled - > script <<'END'\n{script}\nmosctl containers --end\nEND\nW=$W unshare -rm sh script"
+        "{FILLED}cat filled - > script <<'END'\n{script}\nmosctl containers --end\nEND\nW=$W unshare -rm bash script"
     ))
 }
 
@@ -197,7 +197,7 @@ ls -A .. | grep -c 'sed\|fetch'"#,
 fn changes_are_saved_on_a_host_that_has_room_for_one_copy() {
     let said = on_a_filled_disk(
         r#"mkdir ../host; mount -t tmpfs -o size=4500k none ../host; mkdir ../host/tmp
-        mount --bind ../host/tmp /var/tmp
+        cover --bind ../host/tmp
 export XDG_STATE_HOME=$HOME/host HOMENODE_CACHE=$HOME/host/cache; behind 'cp ../given result'
 grep -c 'not lost' ../said
 mount -o remount,size=20m ../host; rm filler; $W --fetch 2> /dev/null; cmp ../given result && echo fetched"#,
@@ -281,7 +281,7 @@ until [ -e ready ]; do sleep 0.02; done
 mosctl containers --end & wait $job 2> /dev/null; kill $peer; wait 2> /dev/null; grep -c -e --fetch said
 mount -o remount,nr_inodes=9 small; $W --linger 0 --fetch 2> /dev/null; cmp given small/given && echo fetched
 END
-        W=$W unshare -rm sh script"#,
+        W=$W unshare -rm bash script"#,
     );
     assert_eq!(said, "1\nfetched\n");
 }

@@ -129,7 +129,7 @@ fn write_much_on_a_disk_of(size: &str) {
         cat > job <<'END'
 for name in one two; do for n in $(seq 60); do cat piece; done > $name & done; wait; cat one two | cksum
 END
-        unshare -rm sh -c "mount -t tmpfs -o size={size} none /var/tmp; $W --linger 0 sh job"; cat one two | cksum"#,
+        unshare -rm bash -c "cover -t tmpfs -o size={size} none; $W --linger 0 sh job"; cat one two | cksum"#,
     ));
     let (there, here) = said.split_once('\n').expect("two sums");
     assert!(

@@ -35,10 +35,15 @@ use homenode_tests::{CleanEnvironment, PATH, mosexec};
 use testbed::cluster::Said;
 
 /// `$W` runs a whole job on this machine. `await TEST` waits until the test succeeds. `halt PID` returns when all threads of a
-/// process have stopped, which can be long after `kill`.
+/// process have stopped, which can be long after `kill`. `cover ARGUMENT...` mounts something over `/var/tmp`, and
+/// keeps Homenode's programs in reach if they lie there.
 const PRELUDE: &str = r#"W='mosexec --whole --embedded 2'
 await() { until eval "$1"; do sleep 0.02; done; }
 halt() { kill -STOP $1; await "! ps -Lo state= -p $1 | grep -qv T"; }
+cover() {
+    { mount "$@" /var/tmp; [[ $PATH != /var/tmp/* ]] || mount --mkdir -cB /proc/self/fd/9 "${PATH%%:*}"; } 9< "${PATH%%:*}"
+}
+export -f cover
 trap 'mosctl containers --end' EXIT
 "#;
 
