@@ -172,11 +172,15 @@ say 'the suites and their runners'
 python3 tests/runner/checks.py
 
 # The lints take the time of the cores that the tests leave idle, and hold no lock that a test needs.
+timed() {
+    local TIMEFORMAT="%0lU and %0lS of CPU time, beside the tests: ${*:1:2}"
+    time chrt --idle 0 "$@"
+}
 lint() {
     export CARGO_TARGET_DIR=$target/lints
-    chrt --idle 0 cargo clippy --workspace --all-targets -- -D warnings &&
-        RUSTDOCFLAGS='-D warnings' chrt --idle 0 cargo doc --workspace --no-deps &&
-        chrt --idle 0 packaging/homenode/check
+    timed cargo clippy --workspace --all-targets -- -D warnings &&
+        RUSTDOCFLAGS='-D warnings' timed cargo doc --workspace --no-deps &&
+        timed packaging/homenode/check
 }
 
 say 'the tests, beside cargo clippy, cargo doc and the check of the package'
@@ -187,4 +191,5 @@ if [ "${status[0]}" != 0 ]; then
     grep -v '^ *\(Compiling\|Checking\|Documenting\) ' "$target/lints.log" >&2 || true
     fail 'cargo clippy, cargo doc or packaging/homenode/check has failed'
 fi
+grep 'of CPU time, beside' "$target/lints.log"
 conclude "${status[1]}" 'the gate has'
