@@ -31,6 +31,15 @@ fn input_that_the_job_does_not_read_is_left_to_the_next_program() {
 }
 
 #[test]
+fn so_is_the_rest_of_a_long_input() {
+    as_natively(
+        r#"seq 900000 | { $W head -c 20000 | cksum; $W head -c 2500001 | cksum; $W sh -c 'head -c 99999; exec <&-; echo' | cksum; cksum; }
+        seq 900000 | { $W dd bs=1000 count=50 iflag=fullblock status=none | cksum; $W cksum; }
+        seq 900000 > list; exec 4< list; rm list; { $W head -c 1234567 | cksum; cksum; } <&4"#,
+    );
+}
+
+#[test]
 fn a_socket_works_both_ways_and_can_be_half_closed() {
     as_natively(
         r#"python3 - $W <<'END'

@@ -1,7 +1,8 @@
 //! Relays the bytes of an open file between home and a container. Both ends run this code, with a thread for each direction.
 //!
 //! A job that does not read its input must leave it to the next program, as in `ls | while read name; do JOB; done`. So home
-//! only peeks at the beginning of an input, and takes from it what the job has read.
+//! only peeks at an input, and takes from it what the job has read. That costs round trips, so it ends after the
+//! beginning of an input that has no other reader.
 
 mod medium;
 mod passed;
@@ -33,10 +34,12 @@ const PIECE_BYTES: usize = 64 << 10;
 const PACKET_BYTES: usize = 416 << 10;
 /// The beginning of an input that is peeked at, a page for each round trip.
 const PEEKED_BYTES: usize = 16 << 10;
+const PAGE_BYTES: usize = sys::PAGE_BYTES as usize;
 /// The window of a console as long as credit comes. Ctrl-C takes effect only behind so many bytes.
 const CONSOLE_BYTES: usize = 256 << 10;
-/// Most bytes that a [flush](Stream::flush) sends beyond the window: those of the largest pipe that a user can make.
-const FLUSH_BYTES_MAX: usize = 1 << 20;
+/// The largest pipe that a user can make: most bytes of one peek, and most that a [flush](Stream::flush) sends beyond
+/// the window.
+const PIPE_BYTES_MAX: usize = 1 << 20;
 
 /// What a piece counts as in the window beyond its bytes, unless it is peeked at: the memory that it takes in a queue.
 pub(crate) const STEP_BYTES: usize = 96;
@@ -283,7 +286,7 @@ impl Stream {
 
     /// Returns the bytes under way at which a flush stops. A connection is flushed at the end of every job.
     fn flushed_window(&self) -> usize {
-        window(self.channel) + self.piece_bytes + STEP_BYTES + FLUSH_BYTES_MAX
+        window(self.channel) + self.piece_bytes + STEP_BYTES + PIPE_BYTES_MAX
     }
 
     /// Returns the bytes that have come, and wait to be written.
@@ -473,7 +476,15 @@ impl Stream {
 
     fn read_all(&self, file: Arc<File>) {
         if self.channel == Channel::Input {
-            self.peek_at_beginning(&file);
+            self.peek_at(&file, PEEKED_BYTES, PAGE_BYTES);
+            if matches!(self.id, StreamId::Inherited(..))
+                && self.await_readable(&file).is_some()
+                && peek::peek(&file, 1).is_some()
+                && peek::is_shared(&file)
+            {
+                peek::enlarge(&file, PIPE_BYTES_MAX);
+                self.peek_at(&file, usize::MAX, PIPE_BYTES_MAX);
+            }
         }
         let mut has_failed = false;
         while !has_failed && self.await_readable(&file).is_some() {
@@ -510,10 +521,10 @@ impl Stream {
         self.change(|state| state.is_reading = false);
     }
 
-    fn peek_at_beginning(&self, file: &File) {
-        let mut left = PEEKED_BYTES;
+    /// Sends so many bytes as are `left`, in pieces of `piece_bytes`, and takes of each what the job has read.
+    fn peek_at(&self, file: &File, mut left: usize, piece_bytes: usize) {
         while left > 0 && self.await_readable(file).is_some() {
-            let Some(bytes) = peek::peek(file) else {
+            let Some(bytes) = peek::peek(file, piece_bytes) else {
                 return;
             };
             let count = bytes.len();
@@ -558,11 +569,9 @@ impl Stream {
                         // A pipe of one page is writable when it is empty. After a failure the credit comes early.
                         let _ = fcntl(
                             &*file,
-                            FcntlArg::F_SETPIPE_SZ(if is_peeked {
-                                peek::BYTES_MAX
-                            } else {
-                                PIECE_BYTES
-                            } as i32),
+                            FcntlArg::F_SETPIPE_SZ(
+                                if is_peeked { PAGE_BYTES } else { PIECE_BYTES } as i32,
+                            ),
                         );
                     }
                     if let Err(error) =
@@ -628,27 +637,27 @@ impl Stream {
             );
             stop.is_empty()
         };
-        let mut rest = bytes;
-        while !rest.is_empty() {
+        let (mut rest, mut result) = (bytes, Ok(()));
+        while !rest.is_empty() && result.is_ok() {
             match medium::write(file, rest, &mut attached) {
-                Ok(0) => return Err(ErrorKind::WriteZero.into()),
+                Ok(0) => result = Err(ErrorKind::WriteZero.into()),
                 Ok(count) => rest = &rest[count..],
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
+                Err(error) if error.kind() != ErrorKind::WouldBlock => result = Err(error),
                 Err(_) if await_room(file) => {}
-                Err(_) => return Err(ErrorKind::BrokenPipe.into()),
+                Err(_) => result = Err(ErrorKind::BrokenPipe.into()),
             }
         }
-        let mut unread = 0;
-        if is_peeked {
-            await_room(file);
-            unread = sys::room::unread(file)?.min(bytes.len());
+        if !is_peeked {
+            return result.map(|()| self.credit(cost(bytes, false), 0));
         }
-        self.credit(cost(bytes, is_peeked), unread);
-        if unread > 0 {
-            Err(ErrorKind::BrokenPipe.into())
-        } else {
-            Ok(())
-        }
+        await_room(file);
+        let unread = bytes.len().min(rest.len() + sys::room::unread(file)?);
+        self.credit(bytes.len(), unread);
+        result.and(
+            (unread == 0)
+                .then_some(())
+                .ok_or(ErrorKind::BrokenPipe.into()),
+        )
     }
 }

@@ -1,17 +1,18 @@
 //! Reading a pipe or a regular file without taking the bytes from other readers.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{Read, Seek};
+use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 
-use nix::fcntl::{SpliceFFlags, splice, tee};
+use nix::fcntl::{FcntlArg, SpliceFFlags, fcntl, splice, tee};
+use sys::proc_text::{self, fdinfo::FdInfo};
 
-/// Most bytes of one peek.
-pub(super) const BYTES_MAX: usize = sys::PAGE_BYTES as usize;
+use crate::shared::by_proc;
 
-/// Returns the next bytes. `None`: there are none, or the file is of another kind.
-pub(super) fn peek(mut file: &File) -> Option<Vec<u8>> {
-    let mut bytes = vec![0; BYTES_MAX];
+/// Returns the next bytes, at most `bytes_max`. `None`: there are none, or the file is of another kind.
+pub(super) fn peek(mut file: &File, bytes_max: usize) -> Option<Vec<u8>> {
+    let mut bytes = vec![0; bytes_max];
     let count = match file.metadata().ok()?.is_file() {
         true => file
             .stream_position()
@@ -19,12 +20,34 @@ pub(super) fn peek(mut file: &File) -> Option<Vec<u8>> {
             .ok()?,
         false => {
             let (mut copy, writer) = std::io::pipe().ok()?;
-            tee(file, writer, BYTES_MAX, SpliceFFlags::SPLICE_F_NONBLOCK).ok()?;
+            enlarge(&writer, bytes_max);
+            tee(file, writer, bytes_max, SpliceFFlags::SPLICE_F_NONBLOCK).ok()?;
             copy.read(&mut bytes).ok()?
         }
     };
     bytes.truncate(count);
     (count > 0).then_some(bytes)
+}
+
+/// Gives a `pipe` room for so many `bytes`. Beyond the user's limit it keeps its size, and peeks are shorter.
+pub(super) fn enlarge(pipe: impl AsFd, bytes: usize) {
+    let _ = fcntl(pipe, FcntlArg::F_SETPIPE_SZ(bytes as i32));
+}
+
+/// Whether a process other than mosexec and the deputy may read a `file`, too.
+pub(super) fn is_shared(file: &File) -> bool {
+    let name = fs::read_link(by_proc(file)).unwrap_or_default();
+    let program = |process: &str| fs::read_link(format!("/proc/{process}/exe")).ok();
+    let is_other =
+        |pid: &i32| program(&pid.to_string()).is_some_and(|it| Some(it) != program("self"));
+    let others = Vec::from_iter(proc_text::processes().filter(is_other));
+    let reads = |pid, fd| {
+        FdInfo::of(pid, fd).is_ok_and(|it| it.flags().is_some_and(|it| it & libc::O_WRONLY == 0))
+    };
+    let has_it =
+        |&pid: &i32| proc_text::links(pid).any(|(fd, link)| link == name && reads(pid, fd));
+    // Anybody can open a file by its name, and a confined deputy sees no other process.
+    name.is_absolute() || others.is_empty() || others.iter().any(has_it)
 }
 
 /// Takes so many `bytes`, unless another reader has done so.
