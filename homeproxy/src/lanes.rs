@@ -243,7 +243,7 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
                     native: &native,
                 },
             ),
-            Ok(ToHome::Ready { .. }) => {}
+            Ok(ToHome::Ready { .. } | ToHome::Heartbeat) => {}
             Ok(ToHome::KeyHandlers { handlers }) => {
                 *sys::thread::lock(&host.key_handlers) = handlers
             }

@@ -68,6 +68,20 @@ impl Home {
         }
     }
 
+    /// Starts the thread that tells home again and again that this runtime runs.
+    pub(crate) fn start_heartbeat(self: &Arc<Self>) -> std::io::Result<()> {
+        let home = Arc::clone(self);
+        let beat = move || -> Result<(), LaneError> {
+            loop {
+                std::thread::sleep(protocol::contact::BEAT_EVERY);
+                let mut control = lock(&home.control);
+                control::encode(&ToHome::Heartbeat, control.begin())?;
+                control.send(Kind::Control, 0)?;
+            }
+        };
+        sys::thread::spawn("heartbeat", sys::thread::SMALL_STACK_BYTES, beat).map(drop)
+    }
+
     /// Reports that `body` cannot be made, or cannot continue.
     pub(crate) fn tell_cannot(&self, body: BodyId, reason: Reason) {
         self.tell(&ToHome::Cannot { body, reason });

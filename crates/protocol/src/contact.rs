@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+/// Interval at which a runtime gives a sign of life.
+pub const BEAT_EVERY: Duration = Duration::from_secs(1);
 /// Silence from which no further process goes to the node. Nodes are probed once a second.
 pub const SILENT_AFTER: Duration = Duration::from_secs(4);
 /// Silence of which the user is told. A single lost connection has been replaced by then.

@@ -61,10 +61,10 @@ pub fn in_free_pages(file: &File) -> io::Result<usize> {
 ///
 /// # Errors
 /// The file does not tell.
-pub fn unread(file: &File) -> io::Result<usize> {
+pub fn unread(file: impl AsFd) -> io::Result<usize> {
     let mut bytes: libc::c_int = 0;
     // SAFETY: the request writes one integer, and `bytes` is a live local.
-    crate::check(unsafe { libc::ioctl(file.as_raw_fd(), libc::FIONREAD, &mut bytes) })?;
+    crate::check(unsafe { libc::ioctl(file.as_fd().as_raw_fd(), libc::FIONREAD, &mut bytes) })?;
     Ok(bytes as usize)
 }
 

@@ -55,15 +55,22 @@ impl Lanes {
         Some(Open { lanes, number })
     }
 
-    /// Returns for how long the host's kernel has not been heard on direct connections, if that is `long`. Only the control lane is
-    /// probed often, so the result is zero if that passes through a tunnel.
+    /// Returns for how long no bytes of the host's runtime have come, if that is `long`. Only the control lane has a
+    /// heartbeat, and bytes that home has not read there may keep further ones away.
     pub(crate) fn unheard_for(&self, long: Duration) -> Duration {
         let state = lock(&self.state);
-        match state.open.get(&state.control).and_then(Closer::unheard_for) {
+        let quiet_for = |lane: &Closer| sys::tcp::without_data_for(lane.stream()?.as_fd()).ok();
+        let is_read = |lane: &&Closer| {
+            lane.stream()
+                .is_some_and(|it| sys::room::unread(it).is_ok_and(|bytes| bytes == 0))
+        };
+        let control = state.open.get(&state.control);
+        let of_kernel = control.and_then(Closer::unheard_for);
+        match control.filter(is_read).and_then(quiet_for).max(of_kernel) {
             Some(time) if time >= long => state
                 .open
                 .values()
-                .filter_map(Closer::unheard_for)
+                .filter_map(quiet_for)
                 .fold(time, Duration::min),
             time => time.unwrap_or_default(),
         }

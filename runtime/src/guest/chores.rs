@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tasks_keep_their_order_and_the_last_of_a_kind_counts() {
+    fn chores_keep_their_order_and_the_last_of_a_kind_counts() {
         let chores = Chores::default();
         for chore in [
             Chore::WatchWrites,

@@ -415,6 +415,8 @@ pub enum ToHome {
         /// The process.
         pid: i32,
     },
+    /// The runtime runs. A stopped or frozen one is silent, though its kernel answers.
+    Heartbeat,
 }
 
 impl ToHome {
@@ -444,6 +446,7 @@ impl ToHome {
             | ToHome::Undelivered { .. }
             | ToHome::Unborn { .. }
             | ToHome::Closing
+            | ToHome::Heartbeat
             | ToHome::Flushed { .. }
             | ToHome::KeyHandlers { .. } => None,
         }

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use protocol::contact::BEAT_EVERY;
 use sys::thread::lock;
 
 use super::Files;
 use crate::shared::threads;
 use crate::shared::wire::ToHome;
 
-const BEAT_EVERY: Duration = Duration::from_secs(1);
 /// Beats end when home has sent nothing for so long: it needs none, or would not read them.
 const WANTED_FOR: Duration = Duration::from_secs(60);
 
