@@ -165,22 +165,15 @@ fn procs_running() -> u32 {
     count.and_then(|count| count.parse().ok()).unwrap_or(0)
 }
 
-/// State and last CPU of a thread, from its `stat` .
-fn state_and_cpu(stat: &str) -> Option<(char, u16)> {
-    let stat = Stat::of(stat);
-    stat.get(Field::State).zip(stat.get(Field::Processor))
-}
-
 /// Threads of process `pid` that run or could, each with its CPU.
 fn running_threads(pid: i32) -> Vec<u16> {
-    let tasks = fs::read_dir(format!("/proc/{pid}/task"));
-    let tasks = tasks.into_iter().flatten().flatten();
-    let stats = tasks.filter_map(|task| fs::read_to_string(task.path().join("stat")).ok());
-    let running = stats.filter_map(|stat| match state_and_cpu(&stat)? {
-        ('R', cpu) => Some(cpu),
-        _ => None,
-    });
-    running.collect()
+    let cpu = |tid| {
+        let text = sys::proc_text::read(format!("/proc/{pid}/task/{tid}/stat")).ok()?;
+        let stat = Stat::of(&text);
+        stat.get(Field::Processor)
+            .filter(|_| stat.get(Field::State) == Some('R'))
+    };
+    Vec::from_iter(sys::process::threads(pid).into_iter().filter_map(cpu))
 }
 
 /// Threads of the machine that run or could on these CPUs.
@@ -226,16 +219,6 @@ fn speed() -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn states_are_read_whatever_the_name() {
-        let own = fs::read_to_string("/proc/thread-self/stat").unwrap();
-        assert_eq!(state_and_cpu(&own).map(|(state, _)| state), Some('R'));
-        let tail = own.rsplit_once(") ").unwrap().1;
-        let odd = format!("1 (a) R 2 (b) {tail}");
-        assert_eq!(state_and_cpu(&odd), state_and_cpu(&own));
-        assert_eq!(state_and_cpu("1 (a) R"), None);
-    }
 
     #[test]
     fn a_part_of_a_core_is_a_slower_one() {

@@ -55,20 +55,6 @@ impl OpenFiles {
     }
 }
 
-/// Returns device and inode number of a line of proc_pid_maps(5), and whether writes reach the file.
-fn mapped_file(line: &str) -> Option<(u64, u64, bool)> {
-    let mut fields = line.split_ascii_whitespace();
-    let (access, device) = (fields.nth(1)?, fields.nth(1)?);
-    let ino = fields.next()?.parse().ok().filter(|ino| *ino > 0)?;
-    let [major, minor] =
-        <[_; 2]>::from(device.split_once(':')?).map(|part| u32::from_str_radix(part, 16).ok());
-    Some((
-        rustix::fs::makedev(major?, minor?),
-        ino,
-        access.contains('w') && access.ends_with('s'),
-    ))
-}
-
 /// Whether a descriptor has any of these `permissions`. Its `link` in `/proc` shows them.
 fn permits(link: &Path, permissions: u32) -> bool {
     link.symlink_metadata()
@@ -265,13 +251,13 @@ impl Processes {
         let read = move || {
             let (devices, mut found) = (own.kernel.devices(), HashSet::default());
             for directory in own.directories_of(group) {
-                let text = proc_text::bytes(directory + "/maps").unwrap_or_default();
-                let text = String::from_utf8_lossy(&text);
-                found.extend(
-                    text.lines()
-                        .filter_map(mapped_file)
-                        .filter(|(device, ..)| devices.contains(device)),
-                );
+                let text = proc_text::read(directory + "/maps").unwrap_or_default();
+                for line in text.lines().filter_map(sys::maps::parse_line) {
+                    if devices.contains(&rustix::fs::makedev(line.device.0, line.device.1)) {
+                        found
+                            .insert((line.inode, line.shared && line.prot & libc::PROT_WRITE != 0));
+                    }
+                }
             }
             // Nobody may wait any more.
             let _ = sender.send(found);
@@ -288,7 +274,7 @@ impl Processes {
             mapped
                 .into_iter()
                 .flatten()
-                .for_each(|(_, ino, is_written)| open.add(ino, is_written));
+                .for_each(|(ino, is_written)| open.add(ino, is_written));
         }
         open
     }

@@ -3,88 +3,11 @@
 use std::io;
 use std::os::fd::BorrowedFd;
 
-use sys::maps::{MappedInode, SharedArea};
+use sys::maps::SharedArea;
+pub use sys::maps::{Line, parse_line};
 
 use crate::proc_files::proc_string;
 use crate::schema::FileIdentity;
-
-/// One line of `/proc/PID/maps`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Line {
-    /// First address.
-    pub start: u64,
-    /// End address.
-    pub end: u64,
-    /// `PROT_*`.
-    pub prot: i32,
-    /// MAP_SHARED.
-    pub shared: bool,
-    /// Offset in the file, in bytes.
-    pub offset: u64,
-    /// Device, major and minor.
-    pub device: (u32, u32),
-    /// Inode; 0: not a file.
-    pub inode: u64,
-    /// Path or pseudo-path, as shown.
-    pub name: String,
-    /// The two letters of each of `VmFlags` in smaps; empty if only maps was read.
-    pub flags: Vec<[u8; 2]>,
-    /// Whether smaps shows that part of the mapping is in swap space.
-    pub is_swapped: bool,
-    /// Protection key that smaps shows; 0: none.
-    pub key: u8,
-}
-
-impl Line {
-    /// Device and inode of the mapped file.
-    pub fn mapped(&self) -> MappedInode {
-        MappedInode {
-            device: self.device,
-            inode: self.inode,
-        }
-    }
-
-    /// Whether smaps shows this flag.
-    pub fn has(&self, flag: &[u8; 2]) -> bool {
-        self.flags.contains(flag)
-    }
-}
-
-/// Parses one line; `None` if it is malformed.
-pub fn parse_line(line: &str) -> Option<Line> {
-    let mut parts = line.splitn(6, ' ');
-    let (start, end) = parts.next()?.split_once('-')?;
-    let perms = parts.next()?.as_bytes();
-    let offset = parts.next()?;
-    let (major, minor) = parts.next()?.split_once(':')?;
-    let inode = parts.next()?;
-    let name = parts.next().unwrap_or("").trim_start();
-    let bit = |at: usize, letter: u8, value: i32| {
-        if perms.get(at) == Some(&letter) {
-            value
-        } else {
-            0
-        }
-    };
-    Some(Line {
-        start: u64::from_str_radix(start, 16).ok()?,
-        end: u64::from_str_radix(end, 16).ok()?,
-        prot: bit(0, b'r', libc::PROT_READ)
-            | bit(1, b'w', libc::PROT_WRITE)
-            | bit(2, b'x', libc::PROT_EXEC),
-        shared: perms.get(3) == Some(&b's'),
-        offset: u64::from_str_radix(offset, 16).ok()?,
-        device: (
-            u32::from_str_radix(major, 16).ok()?,
-            u32::from_str_radix(minor, 16).ok()?,
-        ),
-        inode: inode.parse().ok()?,
-        name: name.to_owned(),
-        flags: Vec::new(),
-        is_swapped: false,
-        key: 0,
-    })
-}
 
 /// Converts `text`, the maps or smaps of a body, to what it would be at home: `home_of` finds the
 /// file at home for an inode and a name here.
