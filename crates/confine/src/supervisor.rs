@@ -388,9 +388,7 @@ impl Call<'_> {
 }
 
 fn umask_of(tid: i32) -> Mode {
-    let status = sys::proc_text::status(tid);
-    let mask = sys::proc_text::status_field(&status, "Umask:")
-        .and_then(|mask| u32::from_str_radix(mask, 8).ok());
+    let mask = sys::proc_text::umask(&sys::proc_text::status(tid));
     Mode::from_bits_truncate(mask.unwrap_or(0o077))
 }
 

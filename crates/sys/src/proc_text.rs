@@ -105,6 +105,20 @@ pub fn set_field(status: &str, name: &str) -> Option<u64> {
     u64::from_str_radix(status_field(status, name)?, 16).ok()
 }
 
+/// As [`status_field`], for a size in kB. Returns its bytes.
+pub fn size_field(text: &str, name: &str) -> Option<u64> {
+    let kib: u64 = status_field(text, name)?
+        .strip_suffix(" kB")?
+        .parse()
+        .ok()?;
+    kib.checked_mul(1024)
+}
+
+/// Returns the umask in the text of a `status`.
+pub fn umask(status: &str) -> Option<u32> {
+    u32::from_str_radix(status_field(status, "Umask:")?, 8).ok()
+}
+
 /// Returns the pages of process `pid`, proc_pid_statm(5). `None`: it has ended.
 pub fn pages(pid: i32) -> Option<StatM> {
     StatM::from_file(format!("/proc/{pid}/statm")).ok()

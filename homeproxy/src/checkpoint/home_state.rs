@@ -11,7 +11,6 @@ use image::checkpoint::schema::{Extent, Kin, Process, Timers};
 use image::process_state::cpu_time::{Spent, TICK_NS};
 use image::schema::MemoryLimit;
 use sys::proc_text::stat::{self, Field};
-use sys::proc_text::status_field;
 
 use super::leads_to;
 use super::origin::Origin;
@@ -159,8 +158,6 @@ pub(super) fn of(
         root.display()
     );
     let program = String::from_utf8(named(pid, "exe", "program")?);
-    let umask =
-        status_field(&status, "Umask:").and_then(|octal| u32::from_str_radix(octal, 8).ok());
     let limits = (0..sys::limits::KINDS).map(|resource| {
         let limit = sys::limits::get(pid, resource)?;
         let (soft, hard) = (limit.soft, limit.hard);
@@ -183,7 +180,7 @@ pub(super) fn of(
             .context("the path of its program is not UTF-8")?,
         auxiliary,
         directory: named(pid, "cwd", "working directory")?,
-        umask: umask.unwrap_or(0o022),
+        umask: sys::proc_text::umask(&status).unwrap_or(0o022),
         personality: u32::from_str_radix(text("personality")?.trim(), 16)?,
         no_new_privileges: has_no_new_privs(&status),
         limits: limits.collect::<io::Result<_>>()?,

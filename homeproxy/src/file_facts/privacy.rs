@@ -3,14 +3,12 @@
 use std::fs;
 
 use node::privacy::Privacy;
-use sys::proc_text::status_field;
+use sys::proc_text;
 
 /// Returns the rule for the job whose command is process `pid`, before that runs: a later chdir(2) exempts nothing.
 pub(crate) fn of_job(pid: i32) -> Privacy {
     let mut privacy = Privacy::of_user();
-    let status = sys::proc_text::read(format!("/proc/{pid}/status")).unwrap_or_default();
-    let umask =
-        status_field(&status, "Umask:").and_then(|octal| u32::from_str_radix(octal, 8).ok());
+    let umask = proc_text::umask(&proc_text::status(pid));
     if let Ok(directory) = fs::read_link(format!("/proc/{pid}/cwd")) {
         privacy.add_project(&directory, umask.unwrap_or(0));
     }

@@ -6,7 +6,6 @@ use cluster::learned::Usage;
 use cluster::link::Traffic;
 use image::process_state::cpu_time::Spent;
 use node::resources::io_calls;
-use sys::proc_text::status_field;
 
 use crate::process::deputy::Deputy;
 
@@ -107,15 +106,9 @@ impl Needs {
 /// Estimates the size of the files that process `pid` has mapped at home: their code, and half as much data.
 pub(crate) fn mapped_bytes(pid: i32) -> u64 {
     let status = sys::proc_text::status(pid);
-    let kib = |name| {
-        status_field(&status, name)?
-            .split_whitespace()
-            .next()?
-            .parse::<u64>()
-            .ok()
-    };
-    let code: u64 = ["VmExe:", "VmLib:"].into_iter().filter_map(kib).sum();
-    code.saturating_mul(1536)
+    let size = |name| sys::proc_text::size_field(&status, name);
+    let code: u64 = ["VmExe:", "VmLib:"].into_iter().filter_map(size).sum();
+    code + code / 2
 }
 
 #[cfg(test)]

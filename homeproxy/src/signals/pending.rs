@@ -25,7 +25,6 @@ use nix::sys::signal::{SigSet, Signal, raise};
 use protocol::messages::calls::ResultFlags;
 use protocol::messages::control::ToHost;
 use sys::pidfd;
-use sys::proc_text::status_field;
 use sys::thread::{SMALL_STACK_BYTES, lock};
 use sys::window::{Call, Mailbox};
 
@@ -137,9 +136,7 @@ impl SignalWatch {
         for tid in sys::process::threads(pid) {
             let status = sys::proc_text::read(format!("/proc/{pid}/task/{tid}/status"));
             let status = status.unwrap_or_default();
-            let field = |name| status_field(&status, name);
-            let pending =
-                |name| field(name).map_or(0, |hex| u64::from_str_radix(hex, 16).unwrap_or(0));
+            let pending = |name| sys::proc_text::set_field(&status, name).unwrap_or(0);
             tell(tid, pending("SigPnd:"));
             tell(0, pending("ShdPnd:"));
         }

@@ -4,7 +4,7 @@
 use reasons::HomeCall;
 use sys::errno::ERESTARTNOINTR;
 use sys::limits;
-use sys::proc_text::status_field;
+use sys::proc_text::size_field;
 use syscalls::row::Row;
 
 use crate::call::{Syscall, Verdict};
@@ -32,10 +32,7 @@ pub(super) fn lock(worker: &mut Worker, call: Syscall) -> Verdict {
 /// Whether a call of body `outer` has the same result here as at home.
 fn is_within_limit(outer: HostTid, row: &Row, args: &[u64; 6]) -> bool {
     let status = sys::proc_text::status(outer.raw());
-    let bytes = |name| {
-        let kib = status_field(&status, name)?.split_whitespace().next()?;
-        Some(kib.parse::<u64>().ok()? << 10)
-    };
+    let bytes = |name| size_field(&status, name);
     let limit = limits::get(outer.raw(), limits::RLIMIT_MEMLOCK).map_or(0, |limit| limit.soft);
     let fits = |locked: Option<u64>| locked.is_some_and(|locked| limit > 0 && locked <= limit);
     match i64::from(row.nr) {

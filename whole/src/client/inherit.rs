@@ -128,9 +128,7 @@ impl Inheritance {
             executed: None,
             environment,
             directory: directory()?.into(),
-            umask: proc_text::status_field(&status, "Umask:")
-                .and_then(|mask| u32::from_str_radix(mask, 8).ok())
-                .unwrap_or(0o022),
+            umask: proc_text::umask(&status).unwrap_or(0o022),
             limits,
             nice: proc_text::stat::field(std::process::id().cast_signed(), Field::Nice)
                 .unwrap_or(0),

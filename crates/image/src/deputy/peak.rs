@@ -6,8 +6,6 @@ use sys::PAGE_BYTES;
 use sys::proc_text::status;
 use sys::window::{BATCH_CALLS_MAX, Call};
 
-use crate::capture::peak_memory::in_status;
-
 /// The highest peak that is shown. Its page tables take 128 MiB.
 const SHOWN_BYTES_MAX: u64 = 64 << 30;
 /// madvise(2), from Linux 5.14 on.
@@ -21,7 +19,7 @@ pub fn raise(
     mut make: impl FnMut(&[Call]) -> Option<u64>,
 ) -> Option<()> {
     let status = status(pid);
-    let bytes = |name| in_status(&status, name);
+    let bytes = |name| sys::proc_text::size_field(&status, name);
     let peak_bytes = peak_bytes.min(SHOWN_BYTES_MAX);
     let lacking = peak_bytes.checked_sub(bytes("VmRSS:")?)? / PAGE_BYTES;
     if lacking == 0 || peak_bytes <= bytes("VmHWM:")? {

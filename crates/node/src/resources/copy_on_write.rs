@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Instant;
 
-use sys::proc_text::{self, status_field};
+use sys::proc_text;
 
 /// Time between two measurements, relative to the time that they take: the kernel walks all pages for them.
 pub const MEASURING_PAUSE: u32 = 50;
@@ -16,11 +16,8 @@ pub fn inherited_bytes(pid: i32) -> Option<u64> {
 /// Returns the anonymous memory of a process without a figure of its `smaps_rollup`, in bytes.
 fn anonymous_but(pid: i32, name: &str) -> Option<u64> {
     let text = proc_text::read(format!("/proc/{pid}/smaps_rollup")).ok()?;
-    let kib = |name| {
-        let number = status_field(&text, name)?.split_whitespace().next()?;
-        number.parse::<u64>().ok()
-    };
-    Some(kib("Anonymous:")?.saturating_sub(kib(name)?) << 10)
+    let size = |name| proc_text::size_field(&text, name);
+    Some(size("Anonymous:")?.saturating_sub(size(name)?))
 }
 
 /// For each process, the resident bytes that are the share of others, and until when that figure is used.

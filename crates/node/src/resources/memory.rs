@@ -208,11 +208,7 @@ pub fn resident(pid: u32) -> Option<u64> {
 
 /// In a text as of proc_meminfo(5), and one as of ZFS's `arcstats`. What is missing is 0.
 fn machine_of(info: &str, zfs: &str) -> Limit {
-    let bytes = |name: &str| -> u64 {
-        let line = info.lines().find_map(|line| line.strip_prefix(name));
-        let value = line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
-        value.unwrap_or(0).saturating_mul(1024)
-    };
+    let bytes = |name| sys::proc_text::size_field(info, name).unwrap_or(0);
     let cache = |name: &str| {
         let line = zfs.lines().find_map(|line| line.strip_prefix(name))?;
         line.split_whitespace().last()?.parse::<u64>().ok()
