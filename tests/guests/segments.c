@@ -107,10 +107,8 @@ int main(int count, char **arguments)
     (void)count;
     if (getenv("SEGMENT"))
         return strstr(file_text("/proc/self/maps"), "/SYSV") != NULL;
-    together(IPC_PRIVATE);
     /* A segment with a key takes its users home. */
-    pid_t with_key = CHILD(together(0x484e0000 + getpid()));
-    EXITS(with_key, 0);
+    together(getenv("WITH_KEY") ? 0x484e0000 + getpid() : IPC_PRIVATE);
     places();
     executed(arguments);
     return ok("segments");

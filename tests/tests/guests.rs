@@ -120,7 +120,8 @@ fn every_guest_program_is_listed() {
 #[test]
 fn programs_whose_memory_outsiders_can_find_are_right_by_default() {
     for name in FINDABLE.split(' ').filter(|name| LISTED.contains(name)) {
-        let case = Case::new([guest_program(name)]).may_stay("outsiders can find its memory");
+        let case = Case::new([guest_program(name)]).env("WITH_KEY", "1");
+        let case = case.may_stay("outsiders can find its memory");
         check(Way::Elsewhere, &case.says(&format!("OK {name}\n")));
     }
 }

@@ -240,27 +240,27 @@ fn others_open_the_file_all_the_time() {
 #[test]
 fn a_process_waits_at_home_as_long_as_a_guest_has_its_memory() {
     let script = r#"
-import ctypes, mmap, os, subprocess, threading, time
+import ctypes, mmap, os, threading, time
 def await_that(is_so):
     while not is_so(): time.sleep(0.01)
-def attach():
-    subprocess.run([os.environ['MIGRATE'], str(os.getpid()), 'home'], check=True)
-    await_that(lambda: os.path.exists('mapped'))
-    file = open('file', 'r+b')
-    print(mmap.mmap(file.fileno(), 9)[0], flush=True)
+ATTACH = """import mmap, os, time
+while not os.path.exists('mapped'): time.sleep(0.01)
+file = open('file', 'r+b')
+print(mmap.mmap(file.fileno(), 9)[0])"""
 def write(memory, doomed):
     await_that(lambda: ') Z' in open('/proc/self/stat').read())
     open('mapped', 'w')
     await_that(lambda: open('log').read().count('waits: it has mapped shared memory') == 2)
     os.kill(doomed, 15); print(os.waitpid(doomed, 0)[1], flush=True)
     memory[0] = 7; os._exit(0)
-children = [os.fork() or (attach(), os._exit(0)) for _ in range(2)]
+children = [os.posix_spawn('/usr/bin/python3', ['python3', '-c', ATTACH], {}) for _ in range(2)]
 file = open('file', 'w+b'); file.truncate(9)
 threading.Thread(target=write, args=(mmap.mmap(file.fileno(), 9), children[0])).start()
 ctypes.CDLL(None).pthread_exit(0)"#;
-    let program = homenode_tests::mosexec().with_file_name("migrate");
-    let case = Case::script("python3", script).env("MIGRATE", &program.to_string_lossy());
-    let case = case.env("HOMENODE_FAULT", "capture").as_linker();
+    // The faults have new programs start at home, and keep the guest from migrating there.
+    let case = Case::script("python3", script)
+        .env("HOMENODE_FAULT", "capture,executed")
+        .as_linker();
     let outcome = Running::start(&case.around(r#""$@" 2> log | cat"#), Way::Elsewhere).finish();
     assert_eq!(
         String::from_utf8_lossy(&outcome.stdout),
