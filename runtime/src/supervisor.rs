@@ -62,7 +62,9 @@ impl Supervisor {
         let home = Arc::new(home);
         home.send(&ready(setup, &settings, &cpus, &processor))
             .context("report to home that this node is ready")?;
-        home.start_heartbeat().context("start a thread")?;
+        if setup.hosting.is_some() {
+            home.start_heartbeat().context("start a thread")?;
+        }
         let shared_memory = SharedMemory::new(&home, &threads, &files, setup.survive);
         let objects = &shared_memory.objects;
         let supervisor = Supervisor {

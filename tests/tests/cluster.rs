@@ -189,6 +189,23 @@ fn daemons_that_crash_take_no_job_with_them() {
     }
 }
 
+/// Three jobs wait at once: one that only says nothing, one for SIGTERM, and one for a host that comes back.
+#[test]
+fn a_host_whose_runtime_is_stopped_is_silent() {
+    let script = r#"set +e; await() { until eval "$1"; do sleep 0.02; done; }
+        mkfifo never; exec 7<> never; start() {
+            mosexec --on n2 --lock sh -c 'trap "exit 3" USR1; mkdir $0.made; echo begun; read line' $1 <&7 > $1 2>&1 &
+            eval $1=$!; await "grep -qs begun $1"
+            runtime=$(pgrep -x homenode-runtim -P $(pgrep -d , -x mosd) | tail -n 1)
+        }
+        halt() { kill -STOP $runtime; await "! ps -Lo state= -p $runtime | grep -qv T"; }
+        start quiet; start ended; halt; start back; halt
+        kill $ended; wait $ended; echo $?; await 'grep -q silent back'; kill -CONT $runtime; await 'grep -q "is back" back'
+        kill -USR1 $back $quiet; wait $back; echo $?; wait $quiet; grep -c silent quiet; pkill -CONT homenode-runtim"#;
+    let said = Cluster::of(2, "").node(1).script(script);
+    assert_eq!(said.stdout, "143\n3\n0\n", "{said:?}");
+}
+
 /// Computes until it is told to stop, and looks for that seldom.
 const COMPUTES: &str = "while [ ! -e stop ] && [ -d \"$PWD\" ]; do i=0; while [ $i -lt 100000 ]; do i=$((i + 1)); done; done; echo $i";
 

@@ -17,20 +17,6 @@ fn a_host_whose_runtime_is_stopped_is_silent() {
     assert_eq!(said.stdout, "130\n137\n0\nlost:1\nquiet:0\n1\n", "{said:?}");
 }
 
-/// Three ordinary jobs wait at once: one that only says nothing, one for SIGTERM, and one for a host that comes back.
-#[test]
-fn so_is_the_host_of_an_ordinary_job() {
-    let said = run(r#"mkfifo never; exec 7<> never; start() {
-            mosexec --embedded 2 --on 2 --lock sh -c 'trap "exit 3" USR1; mkdir $0.made; echo begun; read line' $1 <&7 &> $1 &
-            eval $1=$!; await "grep -qs begun $1"; runtime=$(pgrep -ox homenode-runtim -P $(pgrep -nx homenode-homepr))
-        }
-        start quiet; start ended; halt $runtime; start back; halt $runtime
-        kill $ended; wait $ended; echo $?; await 'grep -q silent back'; kill -CONT $runtime; await 'grep -q "is back" back'
-        kill -USR1 $back $quiet; wait $back; echo $?; wait $quiet; grep -c silent quiet
-        pkill -CONT homenode-runtim"#);
-    assert_eq!(said.stdout, "143\n3\n0\n", "{said:?}");
-}
-
 #[test]
 fn a_signal_ends_a_job_whose_changes_do_not_arrive() {
     let said = run(
