@@ -4,7 +4,7 @@
 //! that a guest can see finds every change of which that message could tell: [`Delegations::recall_changed`].
 
 pub(crate) mod delegable;
-mod file_servers;
+pub(crate) mod file_servers;
 pub(crate) mod files;
 pub(crate) mod history;
 pub(crate) mod idle;

@@ -66,6 +66,9 @@ pub(crate) fn await_helpers(job: &Job) {
 
 /// Executes this program anew, to release thread `tid`. If that fails, the end of this process releases it.
 pub(crate) fn release(tid: i32) {
+if crate::delegations::file_servers::is_any_silent() {
+return detach(tid);
+}
     let _ = Command::new("/proc/self/exe")
         .arg0("homenode-homeproxy")
         .args([RELEASE, &tid.to_string()])
@@ -84,7 +87,11 @@ pub(crate) fn finish_release() -> bool {
     else {
         return false;
     };
+    detach(tid);
+    true
+}
+
+fn detach(tid: i32) {
     // After an error the end of this process does both.
     let _ = sys::process::discard(2..3).and_then(|()| ptrace::detach(tid, 0));
-    true
 }

@@ -93,7 +93,7 @@ fn a_silent_server_holds_up_no_job_that_has_only_used_it_before() {
     let script = r#"export HOMENODE_CACHE=$PWD/cache
 mosexec --on n2 python3 -c "$2" mounted > /dev/null
 sleep 1.5; kill -STOP $(cat pid)
-timeout -s KILL 60 mosexec --on n2 python3 -c "$2" server || true
+timeout -s KILL 60 mosexec --on n2 python3 -c "$2" server || echo it has not ended
 kill -CONT $(cat pid)"#;
     let program = "import glob, sys; print(sum(len(open(name).read()) for name in glob.glob(sys.argv[1] + '/sub/*')))";
     assert!(mounted("rw", script, program).is_none_or(|bytes| bytes == 80));

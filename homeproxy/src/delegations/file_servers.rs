@@ -4,6 +4,7 @@
 //! has to answer a probe first, which a thread of its own makes. If it is silent, nothing is delegated there.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::mpsc::{self, Receiver, TryRecvError};
 use std::time::{Duration, Instant};
 
@@ -70,12 +71,26 @@ impl FileServers {
     }
 }
 
+/// The threads that wait for a server.
+static PROBES: AtomicUsize = AtomicUsize::new(0);
+
+/// Whether a thread waits for a silent server. No signal ends that thread, so execve(2) would wait, too.
+pub(crate) fn is_any_silent() -> bool {
+    let waits = || PROBES.load(SeqCst) > 0;
+    waits() && {
+        std::thread::sleep(TIMEOUT);
+        waits()
+    }
+}
+
 /// No client answers statfs(2) from its cache.
 fn probe(point: PathBuf) -> Server {
     let (since, (answered, answer)) = (Instant::now(), mpsc::channel());
     let ask = move || {
+PROBES.fetch_add(1, SeqCst);
         // An error is an answer too.
         let _ = nix::sys::statfs::statfs(&point);
+PROBES.fetch_sub(1, SeqCst);
         answered.send(())
     };
     // Without a thread the channel closes, and the next path tries again.
