@@ -87,10 +87,10 @@ pub(crate) fn is_any_silent() -> bool {
 fn probe(point: PathBuf) -> Server {
     let (since, (answered, answer)) = (Instant::now(), mpsc::channel());
     let ask = move || {
-PROBES.fetch_add(1, SeqCst);
+        PROBES.fetch_add(1, SeqCst);
         // An error is an answer too.
         let _ = nix::sys::statfs::statfs(&point);
-PROBES.fetch_sub(1, SeqCst);
+        PROBES.fetch_sub(1, SeqCst);
         answered.send(())
     };
     // Without a thread the channel closes, and the next path tries again.

@@ -156,14 +156,6 @@ impl Server {
         })
     }
 
-    /// Answers a call that knows all that it needs.
-    fn at_once<T>(
-        &self,
-        call: impl FnOnce(&mut Replica) -> Result<T, Refusal>,
-    ) -> Result<T, Refusal> {
-        self.files.call(call)
-    }
-
     fn change(
         &self,
         (request, file): (&Request, impl FnOnce() -> Option<NodeId>),
@@ -312,7 +304,7 @@ impl fuser::Filesystem for Server {
             Some(link) => Ok(link.bytes.clone()),
             None => Ok(replica.attr(id)?.target.to_vec()),
         };
-        match self.at_once(text) {
+        match self.files.call(text) {
             Ok(target) => reply.data(&target),
             Err(refusal) => reply.error(errno(refusal)),
         }
@@ -420,7 +412,7 @@ impl fuser::Filesystem for Server {
         _: Owner,
         reply: ReplyCreate,
     ) {
-        match self.at_once(|replica| {
+        match self.files.call(|replica| {
             replica.create_unnamed(
                 self.node(parent),
                 new_mode(mode, umask, false),
@@ -615,7 +607,7 @@ impl fuser::Filesystem for Server {
         if self.files.points.stat(self.node(ino)).is_some() {
             return reply.error(Errno::ENODATA);
         }
-        let value = self.at_once(|replica| {
+        let value = self.files.call(|replica| {
             let value = replica
                 .attr(self.node(ino))?
                 .xattrs
@@ -631,7 +623,7 @@ impl fuser::Filesystem for Server {
         if self.files.points.stat(self.node(ino)).is_some() {
             return answer_xattr(reply, room, Ok(Vec::new()));
         }
-        let names = self.at_once(|replica| {
+        let names = self.files.call(|replica| {
             Ok(replica
                 .attr(self.node(ino))?
                 .xattrs

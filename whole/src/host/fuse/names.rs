@@ -138,7 +138,8 @@ impl Server {
                 ..Stat::default()
             };
             let stat = self
-                .at_once(|replica| replica.refer(node))
+                .files
+                .call(|replica| replica.refer(node))
                 .unwrap_or(made_up);
             Stat {
                 nlink: (stat.nlink + more_links).max(1),

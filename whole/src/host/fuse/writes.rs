@@ -35,7 +35,9 @@ impl Server {
         };
         if how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) {
             // The write is refused for the same reason.
-            let _ = self.at_once(|replica| replica.drop_privileges(id, clock::now()));
+            let _ = self
+                .files
+                .call(|replica| replica.drop_privileges(id, clock::now()));
         }
         // This process writes while others wait for it, so it must not wait for home.
         let purpose = (thread != RUNTIME).then(|| self.files.purpose_of_write(id, offset, data));
