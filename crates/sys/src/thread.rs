@@ -1,5 +1,6 @@
 //! Threads of our own, and the state that they share.
 
+#[cfg(debug_assertions)]
 use std::cell::RefCell;
 use std::io;
 use std::marker::PhantomData;
@@ -7,7 +8,6 @@ use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::thread::{Builder, JoinHandle};
-#[cfg(debug_assertions)]
 use std::time::Duration;
 
 /// Default stack of a thread in bytes, as in the standard library.
