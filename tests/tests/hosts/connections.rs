@@ -69,7 +69,7 @@ fn connections_that_are_reset_lose_no_shared_page() {
         &[
             "--lock",
             "--",
-            "python3",
+            &homenode_tests::linker("python3").to_string_lossy(),
             "-c",
             include_str!("../../programs/counters.py"),
         ],

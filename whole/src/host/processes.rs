@@ -96,10 +96,9 @@ impl Processes {
 
     /// Sends a `signal` to the process with this id and start.
     pub(super) fn signal(&self, (pid, began): (i32, u64), signal: i32) -> Option<()> {
-        let (_, directory) = self.directories().find(|(other, _)| *other == pid)?;
-        // The directory of a process serves as its pidfd.
-        let pidfd = File::open(&directory).ok()?;
-        let text = proc_text::read(format!("{directory}/stat")).ok()?;
+        // The directory of a process serves as its pidfd. The init is no process of a job.
+        let pidfd = File::open(self.path(pid)).ok().filter(|_| pid > 1)?;
+        let text = self.read(pid, "stat")?;
         (Stat::of(&text).get(Field::StartTicks) == Some(began)).then_some(())?;
         sys::pidfd::send_signal(pidfd.as_fd(), signal).ok()
     }
