@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
@@ -165,7 +165,10 @@ impl Upload {
         {
             return None;
         }
-        let open = processes.open_files(None);
+        let maps_none = || !self.files.mappings.are_used.load(SeqCst);
+        // Again afterwards: a program may map a file and close it meanwhile.
+        let quick = maps_none().then(|| processes.descriptors(None));
+        let open = (quick.filter(|_| maps_none())).unwrap_or_else(|| processes.open_files(None));
         self.writers = open.writers;
         // A file that is closed because its writer is killed must not be finished.
         (!terminator.is_killing() && !processes.are_dying()).then_some(open.written)

@@ -4,6 +4,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
@@ -34,23 +35,28 @@ pub(crate) const ROW: Row = (
     Action::Notify,
 );
 
-/// The replica's files that may be mapped so, each with `O_PATH`, and with the time of its last mmap.
 #[derive(Default)]
-pub(crate) struct Mappings(Mutex<HashMap<NodeId, (Arc<OwnedFd>, Instant)>>);
+pub(crate) struct Mappings {
+    /// The replica's files that may be mapped so, each with `O_PATH`, and with the time of its last mmap.
+    files: Mutex<HashMap<NodeId, (Arc<OwnedFd>, Instant)>>,
+    /// Whether a file has ever been mapped so, or written through any other mapping.
+    pub(crate) are_used: AtomicBool,
+}
 
 impl Mappings {
     /// Serves mmap(2).
     pub(crate) fn serve(&self, call: &Call<'_>) -> io::Result<Verdict> {
         // The kernel refuses a bad descriptor.
         if let Ok(Some(it)) = call.reopen(DESCRIPTOR).and_then(|file| call.identify(file)) {
-            lock(&self.0).insert(it.id, (Arc::new(it.file), Instant::now()));
+            self.are_used.store(true, SeqCst);
+            lock(&self.files).insert(it.id, (Arc::new(it.file), Instant::now()));
         }
         Ok(Verdict::Proceed)
     }
 
     /// Lets what has been written into them enter the log.
     pub(crate) fn write_back(&self) {
-        let files = Vec::from_iter(lock(&self.0).values().map(|(file, _)| Arc::clone(file)));
+        let files = Vec::from_iter(lock(&self.files).values().map(|(file, _)| Arc::clone(file)));
         // EACCES: the job has made it unreadable. Its pages follow when it is unmapped.
         files
             .iter()
@@ -64,6 +70,6 @@ impl Mappings {
             rustix::fs::statx(file, c"", flags, StatxFlags::INO)
                 .is_ok_and(|it| open.contains(&it.stx_ino))
         };
-        lock(&self.0).retain(|_, (file, since)| *since >= began || is_open(file));
+        lock(&self.files).retain(|_, (file, since)| *since >= began || is_open(file));
     }
 }

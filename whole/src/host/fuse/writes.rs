@@ -1,6 +1,7 @@
 //! The kernel's write requests. Each goes on to [`Files::write`](crate::host::files::Files::write).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 
 use fuser::{OpenFlags, ReplyWrite, WriteFlags};
 use replica::{NodeId, Refusal, Write};
@@ -26,6 +27,7 @@ impl Server {
         reply: ReplyWrite,
     ) {
         let is_of_mapping = how.contains(WriteFlags::FUSE_WRITE_CACHE);
+        (self.files.mappings.are_used).fetch_or(is_of_mapping, SeqCst);
         let is_append = flags.0 & libc::O_APPEND != 0 && !is_of_mapping;
         let write = Write {
             offset: (!is_append).then_some(offset),
