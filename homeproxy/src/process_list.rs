@@ -265,9 +265,7 @@ fn cpu_of_thread() -> Duration {
 
 /// Returns the seconds since the kernel started, or 0.
 fn uptime() -> f64 {
-    let text = fs::read_to_string("/proc/uptime").unwrap_or_default();
-    let first = text.split_whitespace().next();
-    first.and_then(|text| text.parse().ok()).unwrap_or(0.0)
+    clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0.0, |it| Duration::from(it).as_secs_f64())
 }
 
 #[cfg(test)]

@@ -26,11 +26,7 @@ fn denied_program(pid: i32, file: &Metadata, status: impl Fn() -> String) -> Opt
     (file.mode() & libc::S_ISUID != 0).then_some(())?;
     let program = format!("/proc/{pid}/exe");
     let status = status();
-    let effective: u32 = status_field(&status, "Uid:")?
-        .split_whitespace()
-        .nth(1)?
-        .parse()
-        .ok()?;
+    let effective: u32 = *sys::proc_text::numbers_field(&status, "Uid:").get(1)?;
     let name = status_field(&status, "Name:")?;
     let is_denied_natively = status_field(&status, "NoNewPrivs:")? != "0"
         || statvfs(&*program)

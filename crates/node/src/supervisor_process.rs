@@ -143,8 +143,7 @@ pub fn guests(runtime: u32) -> Vec<u32> {
 
 /// Returns the pid at home of the guest with this `status`, which is its pid in the innermost namespace.
 pub fn home_pid(status: &str) -> Option<i32> {
-    let pids = status_field(status, "NSpid:")?;
-    pids.split_whitespace().last()?.parse().ok()
+    sys::proc_text::numbers_field(status, "NSpid:").pop()
 }
 
 /// Whether pages of a guest are still coming to this runtime: it watches those that are missing.
@@ -155,12 +154,8 @@ pub fn is_filling(runtime: u32) -> bool {
 
 /// Returns the children of all threads of process `pid`.
 pub fn children(pid: u32) -> Vec<u32> {
-    let tasks = fs::read_dir(format!("/proc/{pid}/task"));
-    let tasks = tasks.into_iter().flatten().flatten();
-    let lists = tasks.filter_map(|task| fs::read_to_string(task.path().join("children")).ok());
-    let pids = lists.flat_map(|list| {
-        let pids = list.split_whitespace().filter_map(|pid| pid.parse().ok());
-        pids.collect::<Vec<u32>>()
-    });
-    pids.collect()
+    let read = |tid| sys::proc_text::read(format!("/proc/{pid}/task/{tid}/children"));
+    let threads = sys::process::threads(pid.cast_signed()).into_iter();
+    let lists = String::from_iter(threads.flat_map(read));
+    lists.split_whitespace().flat_map(str::parse).collect()
 }

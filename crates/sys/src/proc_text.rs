@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 
 use procfs::FromRead;
 use procfs::net::TcpNetEntry;
@@ -112,6 +113,12 @@ pub fn size_field(text: &str, name: &str) -> Option<u64> {
         .parse()
         .ok()?;
     kib.checked_mul(1024)
+}
+
+/// As [`status_field`], for decimal numbers. There are none without the field.
+pub fn numbers_field<T: FromStr>(status: &str, name: &str) -> Vec<T> {
+    let words = status_field(status, name).unwrap_or_default();
+    words.split_whitespace().flat_map(str::parse).collect()
 }
 
 /// Returns the umask in the text of a `status`.

@@ -128,15 +128,8 @@ impl Processes {
     /// Returns the session and the parent of a thread, which may be waiting for the replica.
     pub(super) fn session(&self, thread: u32) -> Option<(i32, u32)> {
         let status = self.read(thread, "status")?;
-        let first = |name| {
-            proc_text::status_field(&status, name)?
-                .split_whitespace()
-                .next()
-        };
-        Some((
-            first("NSsid:")?.parse().ok()?,
-            first("PPid:")?.parse().ok()?,
-        ))
+        let first = |name| proc_text::numbers_field(&status, name).first().copied();
+        Some((first("NSsid:")?, i32::cast_unsigned(first("PPid:")?)))
     }
 
     /// Whether a thread is of `mkdir -p`. That is content with a directory that exists.

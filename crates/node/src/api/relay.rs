@@ -119,10 +119,7 @@ fn pass_on(init: i32, user: u32, line: &str) -> anyhow::Result<Reply> {
 
 /// The numbers in a line of `/proc/PID/status`; none if the process has ended.
 fn numbers(pid: i32, name: &str) -> Vec<i32> {
-    let status = sys::proc_text::status(pid);
-    let line = status.lines().find_map(|line| line.strip_prefix(name));
-    let words = line.unwrap_or_default().split_whitespace();
-    words.filter_map(|word| word.parse().ok()).collect()
+    sys::proc_text::numbers_field(&sys::proc_text::status(pid), name)
 }
 
 /// Pids here of `init` and its descendants, by their pids in its namespace.

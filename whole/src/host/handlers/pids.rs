@@ -15,8 +15,7 @@ pub(crate) const ROW: Row = (libc::SYS_kill, When::Is(1, 0), Action::Notify);
 
 /// Returns the number of pid namespaces in which a thread has an id.
 fn depth(thread: i32) -> usize {
-    let status = proc_text::status(thread);
-    proc_text::status_field(&status, "NSpid:").map_or(0, |ids| ids.split_whitespace().count())
+    proc_text::numbers_field::<i32>(&proc_text::status(thread), "NSpid:").len()
 }
 
 /// Serves that call.
