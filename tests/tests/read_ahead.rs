@@ -141,7 +141,11 @@ fn a_writer_does_not_wait_for_a_stopped_guest() {
     running.await_output("half 0\n");
     let pid = Pid::from_raw(running.pid());
     kill(pid, Signal::SIGSTOP).expect("to stop it");
-    std::thread::sleep(Duration::from_millis(50));
+    let state = || sys::proc_text::stat::field(pid.as_raw(), sys::proc_text::stat::Field::State);
+    testbed::cluster::wait_for(
+        || matches!(state(), Some('T' | 't')),
+        || format!("{:?}", state()),
+    );
     assert!(is_leased(&path));
     let file = open_to_write(&path, O_NONBLOCK);
     file.write_all_at(&vec![b'z'; PIECE * PIECES], 0)

@@ -167,7 +167,8 @@ for step in range(5):
     workers = [os.fork() or signal.pause() for _ in range(3)]
     subprocess.run(["migrate", str(workers[0]), "n2"], check=True)
     for pid in workers: os.kill(pid, signal.SIGKILL); os.waitpid(pid, 0)
-time.sleep(1); print(on_host())'"#;
+while (left := on_host()) >= 32: time.sleep(0.05)
+print(left)'"#;
     let said = Cluster::of(2, "").node(1).script(script).ok();
     assert!(
         (16..32).contains(&said.trim().parse().unwrap_or(0)),
