@@ -40,6 +40,17 @@ fn so_is_the_rest_of_a_long_input() {
 }
 
 #[test]
+fn no_input_is_lost_if_another_process_reads_what_the_job_was_offered() {
+    as_natively(
+        r#"seq 100000 > all; cat all | {
+            $W sh -c 'touch ready; until [ -e go ]; do sleep 0.02; done; cat' <&0 > job &
+            await 'test -e ready'; head -c 4096 > other; touch go; wait $!
+        }
+        tail -c $(($(wc -c < all) - 4096)) job | cat other - | cmp all -; echo $?"#,
+    );
+}
+
+#[test]
 fn a_socket_works_both_ways_and_can_be_half_closed() {
     as_natively(
         r#"python3 - $W <<'END'

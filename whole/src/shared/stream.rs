@@ -475,16 +475,13 @@ impl Stream {
     }
 
     fn read_all(&self, file: Arc<File>) {
-        if self.channel == Channel::Input {
-            self.peek_at(&file, PEEKED_BYTES, PAGE_BYTES);
-            if matches!(self.id, StreamId::Inherited(..))
-                && self.await_readable(&file).is_some()
-                && peek::peek(&file, 1).is_some()
-                && peek::is_shared(&file)
-            {
-                peek::enlarge(&file, PIPE_BYTES_MAX);
-                self.peek_at(&file, usize::MAX, PIPE_BYTES_MAX);
-            }
+        if self.channel == Channel::Input
+            && self.peek_at(&file, PEEKED_BYTES, PAGE_BYTES).is_some()
+            && matches!(self.id, StreamId::Inherited(..))
+            && peek::is_shared(&file)
+        {
+            peek::enlarge(&file, PIPE_BYTES_MAX);
+            self.peek_at(&file, usize::MAX, PIPE_BYTES_MAX);
         }
         let mut has_failed = false;
         while !has_failed && self.await_readable(&file).is_some() {
@@ -522,22 +519,22 @@ impl Stream {
     }
 
     /// Sends so many bytes as are `left`, in pieces of `piece_bytes`, and takes of each what the job has read.
-    fn peek_at(&self, file: &File, mut left: usize, piece_bytes: usize) {
-        while left > 0 && self.await_readable(file).is_some() {
-            let Some(bytes) = peek::peek(file, piece_bytes) else {
-                return;
-            };
-            let count = bytes.len();
+    /// `None`: it has ended before, as it does when another process reads at the same time.
+    fn peek_at(&self, file: &File, mut left: usize, piece_bytes: usize) -> Option<()> {
+        while left > 0 {
+            self.await_readable(file)?;
+            let bytes = peek::peek(file, piece_bytes)?;
             self.change(|state| state.is_peeking = true);
-            self.send_data(bytes, true);
+            self.send_data(bytes.clone(), true);
             let unread = threads::wait(&self.changed, &self.state, |state| {
                 state.in_flight == 0 || state.must_stop_reading
             })
             .in_flight;
-            peek::consume(file, count.saturating_sub(unread));
+            let is_alone = peek::consume(file, &bytes[..bytes.len().saturating_sub(unread)]);
             self.change(|state| state.is_peeking = false);
-            left = left.saturating_sub(count);
+            left = is_alone.then(|| left.saturating_sub(bytes.len()))?;
         }
+        Some(())
     }
 
     fn write_all(&self, file: Arc<File>) {

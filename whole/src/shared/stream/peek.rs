@@ -38,8 +38,8 @@ pub(super) fn enlarge(pipe: impl AsFd, bytes: usize) {
 pub(super) fn is_shared(file: &File) -> bool {
     let name = fs::read_link(by_proc(file)).unwrap_or_default();
     let program = |process: &str| fs::read_link(format!("/proc/{process}/exe")).ok();
-    let is_other =
-        |pid: &i32| program(&pid.to_string()).is_some_and(|it| Some(it) != program("self"));
+    let own = program("self");
+    let is_other = |pid: &i32| program(&pid.to_string()).is_some_and(|it| Some(it) != own);
     let others = Vec::from_iter(proc_text::processes().filter(is_other));
     let reads = |pid, fd| {
         FdInfo::of(pid, fd).is_ok_and(|it| it.flags().is_some_and(|it| it & libc::O_WRONLY == 0))
@@ -50,9 +50,11 @@ pub(super) fn is_shared(file: &File) -> bool {
     name.is_absolute() || others.is_empty() || others.iter().any(has_it)
 }
 
-/// Takes so many `bytes`, unless another reader has done so.
-pub(super) fn consume(mut file: &File, bytes: usize) {
-    if bytes > 0
+/// Takes the bytes that a job has `read`. Returns `false` if they are gone: another reader has taken them.
+pub(super) fn consume(mut file: &File, read: &[u8]) -> bool {
+    let bytes = read.len();
+    let is_there = peek(file, bytes).is_some_and(|next| next == read);
+    if is_there
         && file.seek_relative(bytes as i64).is_err()
         && let Ok(sink) = File::options().write(true).open("/dev/null")
     {
@@ -66,6 +68,7 @@ pub(super) fn consume(mut file: &File, bytes: usize) {
             SpliceFFlags::SPLICE_F_NONBLOCK,
         );
     }
+    is_there
 }
 
 /// Whether the pipe of a `reader` has bytes or a writer.
