@@ -370,7 +370,6 @@ impl Placement {
         if !core.has(pid) || self.sampler.slots().is_moving(pid) || self.stands_for_task(pid) {
             return;
         }
-        self.look_for_ties(pid);
         self.restrain(core, pid);
         if core.is_busy(pid) {
             return;
@@ -428,7 +427,6 @@ impl Placement {
             }
         };
         self.correct_place(core, pid);
-        self.look_for_ties(pid);
         self.sampler.ends(pid, usage, files, deputy.is_none());
         Some(())
     }

@@ -48,6 +48,7 @@ macro_rules! guests {
     ) => {
         in_way!(home, AtHome: $($name)* $($bound)* $($seeing)*; $($traced)*);
         in_way!(elsewhere, Elsewhere: $($name)* $($bound)* $($seeing)* $($traced)*;);
+        in_way!(task, Task: $($name)* $($bound)* $($seeing)*;);
         in_way!(stepped, Stepped: $($name)* $($bound)*;);
         in_way!(shuffled, Wandering: $($name)* $($bound)*; $($seeing)*);
         in_way!(campaign_dying, Dying: $($name)*;);

@@ -57,7 +57,7 @@ fn assert_prefetches_only_what_is_in_play(start: &str) {
 #!/usr/bin/python3
 import os, time
 while time.process_time() < 0.15: pass
-if os.environ["WAY"] == "tasks" and open("/proc/1/comm").read() != "homenode-init\n": exit(1)
+if os.environ["WAY"] == "tasks" and os.readlink("/proc/self/ns/pid") == os.environ["NAMESPACE"]: exit(1)
 for name in ["open/%d.json", "../library/%d.py"] + [it + "/%d.json" for it in "../library {WITHHELD}".split()]:
     for n in range(1, 7): open(name % n).read()
 open(".env", "rb").read(); import argparse; print("read")
@@ -102,7 +102,7 @@ fn a_whole_job_prefetches_only_what_is_in_play() {
 #[test]
 fn a_task_prefetches_only_what_is_in_play() {
     assert_prefetches_only_what_is_in_play(
-        "WAY=tasks mosexec --tasks --spare-home --linger 0 sh -c 'until ./read; do :; done'",
+        "WAY=tasks NAMESPACE=$(readlink /proc/self/ns/pid) mosexec --tasks --spare-home --linger 0 sh -c 'until ./read; do :; done'",
     );
 }
 

@@ -349,7 +349,7 @@ fn whole_jobs_and_tasks_are_listed_and_take_signals() {
     let (cluster, page) = Page::of_two_nodes();
     let home = cluster.node(1);
     let whole = ["--whole", "--on", "n2", "--linger", "0", "sleep", "600"];
-    let script = "#!/usr/bin/python3\nimport sys, time\nwhile time.process_time() < 0.15: pass\ntime.sleep(len(sys.argv[1:]) * 600)";
+    let script = "#!/usr/bin/python3\nimport sys, time\nwhile time.process_time() < 0.15 or sys.argv[1:]: pass";
     fs::write(home.directory().join("task"), script).expect("a file of our own");
     let twice = "chmod +x task; ./task; ./task waits; exit $?";
     let tasks = [

@@ -174,7 +174,7 @@ pub fn run(options: &Options) -> anyhow::Result<Ran> {
         Some(Reply::Ended(outcome)) => outcome,
         Some(Reply::Failed(why)) => {
             let error = anyhow!("--whole on {}: {why}", job.started.host);
-            ensure!(!job.has_arrived, error);
+            ensure!(!job.has_begun, error);
             drop(job);
             return stay_for(error, Some(&inheritance.spec));
         }

@@ -13,6 +13,7 @@
 //! | | `interpreters` | the rules of binfmt_misc |
 //! | jobs | `console` | signals and the terminal, between mosexec and the leader |
 //! | | `pty` | a pseudoterminal that stands for a distant one |
+//! | | `transaction` | a task, and all that it has done |
 //! | | `job` | a job, and how it has ended |
 //! | | `workers` | the variables of `-j` |
 //! | | `output` | the output of a detached job |
@@ -55,6 +56,7 @@ pub(crate) mod sockets;
 pub(crate) mod stream;
 pub(crate) mod threads;
 pub(crate) mod timed;
+pub(crate) mod transaction;
 pub(crate) mod untold;
 pub(crate) mod view;
 pub mod wire;

@@ -158,6 +158,9 @@ pub struct Entry {
     basis: Basis,
     #[serde(default)]
     children: f64,
+    /// For how many more jobs it stays at home, because it has been dropped as a task.
+    #[serde(default)]
+    pub(crate) barred: u8,
 }
 
 impl Entry {
@@ -186,6 +189,7 @@ impl Entry {
                 false => Basis::Estimate,
             },
             children: usage.children,
+            barred: 0,
         }
     }
 

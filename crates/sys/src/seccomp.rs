@@ -363,6 +363,12 @@ pub struct Listener {
     pub is_traced: bool,
 }
 
+impl AsFd for Listener {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.fd.as_fd()
+    }
+}
+
 impl Listener {
     /// Wraps the descriptor that `SECCOMP_FILTER_FLAG_NEW_LISTENER` made, and
     /// asks the scheduler to run supervisor and supervised in turn on one core

@@ -61,6 +61,8 @@ pub(crate) enum Fact<'a> {
     Computed { node: u32, used: Spent },
     /// The task that the process stands for has ended.
     TaskEnded(&'a node::api::task::Used),
+    /// It has been dropped, after so much CPU time.
+    TaskDropped(std::time::Duration),
     /// The program with this name cannot be a task.
     NoTask { name: &'a str, why: &'a str },
     /// The CPU time so far. Once the process has ended, less may be known than before.

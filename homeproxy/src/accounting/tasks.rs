@@ -1,6 +1,7 @@
 //! What `--report` says of tasks. Pure.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::fact::Fact;
 
@@ -12,6 +13,8 @@ const SHOWN_MAX: usize = 4;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Tasks {
     ended: u64,
+    /// The tasks that have started again at home, and the time that they had used.
+    dropped: (u64, Duration),
     round_trips: u64,
     sent_bytes: u64,
     received_bytes: u64,
@@ -27,6 +30,9 @@ impl Tasks {
                 self.round_trips = self.round_trips.saturating_add(used.round_trips);
                 self.sent_bytes = self.sent_bytes.saturating_add(used.sent_bytes);
                 self.received_bytes = self.received_bytes.saturating_add(used.received_bytes);
+            }
+            Fact::TaskDropped(cpu) => {
+                self.dropped = (self.dropped.0 + 1, self.dropped.1.saturating_add(cpu))
             }
             Fact::NoTask { name, why } if self.kept.len() < REASONS_MAX => {
                 *self
@@ -53,6 +59,13 @@ impl Tasks {
         ];
         let kept =
             kept.map(|((name, why), count)| ("kept at home", format!("{name} ({count}): {why}")));
-        sums.into_iter().chain(kept).collect()
+        let (count, cpu) = self.dropped;
+        let dropped = (count > 0).then(|| {
+            (
+                "tasks dropped",
+                format!("{count}, after {:.1} s of CPU time", cpu.as_secs_f64()),
+            )
+        });
+        sums.into_iter().chain(dropped).chain(kept).collect()
     }
 }

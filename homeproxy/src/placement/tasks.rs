@@ -5,7 +5,7 @@ mod inputs;
 mod keepers;
 mod obstacles;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -29,7 +29,6 @@ use sys::invocation::Invocation;
 
 use super::{HOME, Placement, node_id, number};
 use crate::accounting::fact::Fact;
-use crate::accounting::profile::cpu_time_us;
 use crate::job::Job;
 use crate::process::new_program::NewProgram;
 use crate::process::parts::Parts;
@@ -56,8 +55,6 @@ pub(super) struct Tasks {
     /// Why the present program of a process stays at home, and why the next one will.
     kept: HashMap<i32, String>,
     returned: HashMap<i32, String>,
-    /// The processes that were found to have what works only at home.
-    tied: HashSet<i32>,
 }
 
 impl Tasks {
@@ -77,7 +74,6 @@ impl Tasks {
             executables: HashMap::new(),
             kept: HashMap::new(),
             returned: HashMap::new(),
-            tied: HashSet::new(),
         })
     }
 
@@ -131,7 +127,6 @@ impl Tasks {
         self.executables.remove(&pid);
         self.kept.remove(&pid);
         self.returned.remove(&pid);
-        self.tied.remove(&pid);
     }
 
     /// Returns how the slots know the `new` program of process `pid`, and whether the job may have built it. Such
@@ -282,23 +277,6 @@ impl Placement {
         self.tasks.as_mut().map(|tasks| tasks.kept.insert(pid, why));
     }
 
-    /// Keeps the kind of process `pid` at home, if that computes and has mapped what a host lacks.
-    pub(super) fn look_for_ties(&mut self, pid: i32) {
-        let Some(tasks) = &mut self.tasks else {
-            return;
-        };
-        let used = Usage {
-            cpu: cpu_time_us(pid) as f64 / 1e6,
-            ..Usage::default()
-        };
-        let is_due = used.may_compute() && !tasks.tied.contains(&pid);
-        if let Some(why) = is_due.then(|| obstacles::of_running(pid)).flatten() {
-            tasks.tied.insert(pid);
-            self.sampler.report(|slots, _| slots.keep_at_home(pid));
-            self.keep(pid, why);
-        }
-    }
-
     /// Starts a program on the host of its slot. If it cannot run there, it waits for a slot at home.
     pub(super) fn start_task(&mut self, core: &mut Core, program: Program, decision: &Decision) {
         let (pid, node) = (program.pid(), number(decision.node));
@@ -324,6 +302,7 @@ impl Placement {
             executable: executable.as_ref().map(File::as_raw_fd),
             proxy: std::process::id().cast_signed(),
             container,
+            patience: self.sampler.slots().patience(pid),
             threads: self
                 .sampler
                 .slots()
@@ -361,7 +340,7 @@ impl Placement {
         program: &Program,
         node: u32,
     ) -> Result<(String, Vec<u8>, Invocation), String> {
-        let (pid, slots) = (program.pid(), self.sampler.slots());
+        let pid = program.pid();
         let tasks = self.tasks.as_ref().ok_or("the job has no tasks")?;
         let container = tasks.keepers.container(node).ok_or("its host is lost")?;
         let mut call = Invocation {
@@ -370,8 +349,7 @@ impl Placement {
         };
         call.read_environment(pid)
             .map_err(|error| format!("its environment is hidden: {error}"))?;
-        let above = std::iter::successors(slots.parent(pid), |pid| slots.parent(*pid));
-        tasks.surroundings.check(pid, above, &call)?;
+        tasks.surroundings.check(pid, &call)?;
         let file =
             undo_interpreter(pid, &program.new, &mut call).ok_or("no path leads to its file")?;
         Ok((container, file, call))
@@ -389,10 +367,11 @@ impl Placement {
         let host = self.hosts.nodes.name(node);
         let why = match end {
             End::Ran(used) => return self.account_for(pid, node, used),
-            End::Refused(why) => why.clone(),
-            End::Illegal => {
-                self.sampler.report(|slots, _| slots.keep_at_home(pid));
-                format!("the processor of {host} lacks one of its instructions")
+            End::Dropped(dropped, cpu) => {
+                self.sampler
+                    .report(|slots, _| slots.drop_task(pid, dropped.is_by_rule));
+                self.ledger.record(pid, Fact::TaskDropped(*cpu));
+                format!("dropped on {host}: {}", dropped.why)
             }
             End::Lost => {
                 self.sampler
@@ -410,6 +389,7 @@ impl Placement {
         self.tasks
             .as_mut()
             .map(|tasks| tasks.executables.remove(&pid));
+        self.sampler.report(|slots, _| slots.commit(pid));
         let spent = Spent::of_rusage(used.usage);
         self.accounts.used(pid, spent);
         self.ledger

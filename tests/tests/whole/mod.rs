@@ -22,6 +22,7 @@ mod results;
 mod scale;
 mod secrets;
 mod silence;
+mod task_histories;
 mod tasks;
 mod terminal;
 mod there;

@@ -1,19 +1,25 @@
-//! `--tasks`: programs of a job at home that run on a host as whole jobs.
+//! `--tasks`: programs of a job at home that run on a host as transactions.
 
 use super::{NOTHING_LEFT, output, run};
 
 /// `./task` computes, and then runs the Python in `X`, for which `where` is `there` or `home`. `job SCRIPT` runs a
 /// script under `--tasks` that has run `./task` once already, so that its next runs are known to compute.
+/// `meanwhile COMMANDS` runs the commands while a task pauses on its host.
 const TASK: &str = r#"cat > task <<'END'
 #!/usr/bin/python3
 import os, signal, subprocess, sys, time
 while time.process_time() < 0.15: pass
-where = "there" if open("/proc/1/comm").read() == "homenode-init\n" else "home"
-def wait_for(name):
-    while not os.path.exists(name): time.sleep(0.01)
+where = "home" if os.readlink("/proc/self/ns/pid") == "NAMESPACE" else "there"
+def pause():
+    """On a host, computes under the name `paused` until SIGUSR2 comes."""
+    if where == "there":
+        signal.pthread_sigmask(signal.SIG_BLOCK, [12]); import ctypes; ctypes.CDLL(None).prctl(15, b"paused")
+        while not signal.sigpending(): pass
 exec(os.environ.get("X", ""))
 END
-chmod +x task; export -f await
+sed -i "s/NAMESPACE/$(readlink /proc/self/ns/pid)/" task; chmod +x task
+meanwhile() { await 'pgrep -x paused > /dev/null'; eval "$1"; kill -USR2 $(pgrep -x paused); wait; }
+export -f await meanwhile
 job() { mosexec --tasks --spare-home --embedded 2 --linger 0 $OPTIONS bash -c "./task; $1; :"; }
 "#;
 
@@ -33,13 +39,113 @@ open(\"made\", \"w\").write(\"whole\"); os.write(5, b\"five\n\"); sys.exit(7)" L
 }
 
 #[test]
-fn signals_reach_a_task_and_its_parent() {
+fn a_task_has_the_ids_of_its_process_at_home() {
     let said = printed(
-        r#"job 'trap "echo parent" USR2
-            X="signal.signal(10, lambda *_: (os.kill(os.getppid(), 12), sys.exit(3))); open(\"ready\", \"w\").write(where); time.sleep(99)" ./task &
-            await "[ -s ready ]"; kill -USR1 $!; while wait $!; s=$?; [ $s -gt 128 ]; do :; done; echo $s $(< ready)'"#,
+        r#"job 'X="print(where, os.getpid(), os.getppid(), os.getpgrp(), os.getsid(0))" ./task > ids & wait
+            echo there $! $$ $(ps -o pgid=,sid= $$) | diff - ids'"#,
     );
-    assert_eq!(said, "parent\n3 there\n");
+    assert_eq!(said, "");
+}
+
+#[test]
+fn signals_reach_a_task_which_is_committed_before_its_parent_sees_the_end() {
+    let said = printed(
+        r#"job 'X="signal.signal(10, lambda *_: (print(where), sys.exit(3))); pause()" ./task &
+            await "pgrep -x paused > /dev/null"; kill -USR1 $!; wait $!; echo $?
+            X="open(\"log\", \"w\").write(where); pause()" ./task &
+            await "pgrep -x paused > /dev/null"; kill $!; wait $!; echo $? $(< log)' 2> /dev/null"#,
+    );
+    assert_eq!(said, "there\n3\n143 there\n");
+}
+
+#[test]
+fn nothing_of_a_task_is_visible_before_its_end_or_after_sigkill() {
+    let said = printed(
+        r#"mkdir w; job 'cd w; export X="os.fsync(open(\"made\", \"w\")); print(where, flush=True); pause()"
+            ../task > out & await "pgrep -x paused > /dev/null"; kill -9 $!; wait; echo $(ls -A) $(< out)
+            await "! pgrep -x paused > /dev/null"
+            ../task > out & meanwhile "echo \$(ls -A) \$(< out)"; echo $(ls -A) $(< out)' 2> /dev/null"#,
+    );
+    assert_eq!(said, "out\nout\nmade out there\n");
+}
+
+/// Each case has what the task does, what home does while the task pauses, and where the task has its effects.
+#[test]
+fn a_task_starts_again_if_home_has_changed_what_it_depends_on() {
+    let cases = [
+        ("open('old').read()", "echo new > old", "home"),
+        ("open('old').read()", "touch other", "there"),
+        ("os.path.exists('new')", "touch new", "home"),
+        ("open('new', 'a')", "touch new", "home"),
+        ("os.stat('link/file')", "ln -sfn other link", "home"),
+        ("os.listdir('dir')", "touch dir/new", "there"),
+        ("open('dir/own', 'a'); os.listdir('dir')", "touch dir/new", "home"),
+        ("import fcntl; fcntl.flock(open('old'), 2)", "exec 5< old; flock -s 5", "home"),
+        ("import fcntl; fcntl.flock(open('old'), 1)", "exec 5< old; flock -s 5", "there"),
+        ("open('old', 'r+')", "exec 5>> old", "home"),
+        ("os.read(4, 1)", "read -n 1 <&4", "home"),
+    ];
+    for (does, change, place) in cases {
+        let said = printed(&format!(
+            r#"mkdir dir other; touch {{dir,other}}/file; ln -s dir link; echo old > old
+            export X="{does}; os.environ.get('P') and (pause(), print(where))"
+            X= Y=$X job 'exec 4< old; P=1 X=$Y ./task & meanwhile "{change}"'"#
+        ));
+        assert_eq!(said.trim(), place, "{does}, and at home {change}");
+    }
+}
+
+#[test]
+fn a_task_that_does_more_than_compute_on_files_is_dropped_and_the_report_says_why() {
+    let cases = [
+        ("os.kill(os.getppid(), 0)", "calls kill(2)"),
+        ("import socket; socket.socket()", "calls socket(2)"),
+        ("import ctypes; ctypes.CDLL(None).syscall(999)", "unknown system call 999"),
+        ("open(f'/proc/{os.getppid()}/stat')", "it uses /proc/"),
+        ("time.sleep(99 * (where == 'there'))", "it waits"),
+        ("subprocess.Popen(['sleep', '99' if where == 'there' else '0'])", "leaves a process behind"),
+        ("assert input() == 'line'", "reads a pipe"),
+        ("import fcntl; fcntl.flock(1, 2)", "a file that it has inherited"),
+        ("os.stat('out')", "its output file by a path"),
+        ("os.rename('dir', 'new')", "calls rename(2)"),
+        ("os.open('fifo', os.O_RDWR)", "it opens /"),
+    ];
+    for (does, why) in cases {
+        let said = run(&format!(
+            r#"{TASK}mkdir dir; mkfifo fifo; export Y="open('log', 'a').write(where); {does}"
+            OPTIONS=--report job 'X=$Y ./task <<< line > out; cat log'"#
+        ));
+        let is_named = |line: &str| line.contains("task (1): dropped on 2: ") && line.contains(why);
+        assert_eq!(said.stdout, "home", "{does}: {said:?}");
+        assert!(said.stderr.lines().any(is_named), "{does}: {said:?}");
+    }
+}
+
+#[test]
+fn a_task_may_use_what_it_has_made_itself() {
+    let said = printed(
+        r#"cat > own <<'END'
+import fcntl, mmap, multiprocessing, socket, sqlite3
+server = socket.socket(socket.AF_UNIX); server.bind("socket"); server.listen()
+socket.socket(socket.AF_UNIX).connect("socket"); os.remove("socket")
+child = subprocess.Popen(["sleep", "99"], start_new_session=True); os.killpg(child.pid, 9); child.wait()
+with multiprocessing.Pool(2) as pool: print(pool.map(abs, [-1, -2]))
+database = sqlite3.connect("db"); database.execute("pragma journal_mode=wal"); database.execute("create table t (a)"); database.close()
+file = open("mapped", "r+b"); mmap.mmap(file.fileno(), 0)[0] = 66
+print(where)
+END
+        echo A > mapped; job 'X=$(< own) ./task'; cat mapped; ls db*"#,
+    );
+    assert_eq!(said, "[1, 2]\nthere\nB\ndb\n");
+}
+
+#[test]
+fn the_descriptors_of_a_task_keep_their_kinds_and_offsets() {
+    let said = printed(
+        r#"printf 'one\ntwo\n' > list; job '{ echo first; X="os.write(1, b\"????? %s\" % os.read(0, 4)); os.pwrite(1, where.encode(), 6)" ./task; cat; } < list > out
+            echo unread | { X="import stat; print(where, [stat.S_ISFIFO(os.fstat(it).st_mode) for it in (0, 1)])" ./task; cat; } | cat'; cat out"#,
+    );
+    assert_eq!(said, "there [True, True]\nunread\nfirst\nthere one\ntwo\n");
 }
 
 #[test]
@@ -65,9 +171,9 @@ fn so_does_a_parent_that_is_slow_to_wake() {
         r#"cat > parent <<'END'
 import os, subprocess
 subprocess.run("./task")
-child = subprocess.Popen("./task", env={"X": "wait_for('slow'); os.remove('slow'); print(where)"})
+child = subprocess.Popen("./task", env={"X": "pause(); print(where)"})
 cpu = min(os.sched_getaffinity(0))
-script = f"taskset -cp {cpu} {os.getpid()}; chrt -b -p 0 {os.getpid()}; renice 10 {os.getpid()}; : > slow; while :; do :; done"
+script = f"taskset -cp {cpu} {os.getpid()}; chrt -b -p 0 {os.getpid()}; renice 10 {os.getpid()}; until pgrep -x paused; do :; done; kill -USR2 $(pgrep -x paused); while :; do :; done"
 busy = subprocess.Popen(["taskset", "-c", str(cpu), "sh", "-c", script], stdout=subprocess.DEVNULL)
 usage = os.wait4(child.pid, 0)[2]
 busy.kill()
@@ -113,10 +219,8 @@ fn a_build_has_the_native_result_and_a_task_gets_a_jobserver() {
 fn programs_that_could_not_work_stay_at_home_and_the_report_says_why() {
     let cases = [
         ("CFLAGS=-march=native ./task", "(=native)"),
-        ("LD_PRELOAD=libm.so.6 ./task", "(LD_PRELOAD)"),
-        ("X= ./task 0; ./task $$", "pid of a process at home"),
+        ("ulimit -n 20; ./task", "only a few files"),
         ("setpriv --no-new-privs ./task", "another sandbox"),
-        ("ipcmk -Q > /dev/null; ./task", "System V"),
         (
             "python3 with 'os.set_inheritable(os.eventfd(0), True)'",
             "descriptor 3 cannot cross: anon_inode:[eventfd]",
@@ -125,10 +229,7 @@ fn programs_that_could_not_work_stay_at_home_and_the_report_says_why() {
             "python3 with 'os.set_inheritable(os.memfd_create(\"m\"), True)'",
             "descriptor 3 cannot cross: /memfd:m",
         ),
-        (
-            "python3 with 'import multiprocessing as m; x = m.get_context(\"spawn\").Lock()'",
-            "share memory",
-        ),
+        ("python3 with 'import fcntl; os.dup2(os.open(\"line\", 0), 9); fcntl.lockf(9, 1); os.execl(\"./task\", \"./task\")'", "record lock"),
     ];
     for (line, why) in cases {
         let said = run(&format!(
@@ -146,23 +247,19 @@ END
 }
 
 #[test]
-fn a_kind_stays_whose_first_run_has_shared_memory_or_leaves_a_daemon() {
-    let firsts = [
-        "import mmap; f = open('/dev/shm/m', 'w+b'); f.truncate(9); m = mmap.mmap(f.fileno(), 9); time.sleep(0.1); os._exit(0)",
-        "subprocess.Popen(['sleep', '0.1'])",
-    ];
-    for first in firsts {
-        assert_eq!(
-            printed(&format!(r#"X="{first}" job "X='print(where)' ./task""#)),
-            "home\n",
-            "{first}"
-        );
-    }
+fn a_kind_stays_whose_first_run_leaves_a_daemon() {
+    let said = printed(r#"X="subprocess.Popen(['sleep', '0.1'])" job "X='print(where)' ./task""#);
+    assert_eq!(said, "home\n");
 }
 
 #[test]
-fn a_task_of_a_lost_host_starts_again_unless_something_of_it_has_arrived() {
+fn the_tasks_of_a_lost_host_start_again_and_leave_no_saved_changes() {
     lose_the_host("kill -9 $runtime");
+}
+
+#[test]
+fn so_do_those_of_a_silent_host() {
+    lose_the_host("kill -STOP $runtime; await '[ -s printed ]'; kill -9 $runtime 2> /dev/null");
 }
 
 /// strace holds the deputy's threads that serve the tasks, until the deputy has stopped taking jobs.
@@ -179,24 +276,12 @@ fn so_does_a_task_that_hears_of_the_loss_late() {
 /// Runs the `commands` outside the job, when all tasks are on the host.
 fn lose_the_host(commands: &str) {
     let said = run(&format!(
-        r#"{TASK}export PAUSE='
-if where == "there":
-    import ctypes; ctypes.CDLL(None).prctl(15, b"paused"); time.sleep(99)
-print(where, os.environ["N"], flush=True)'
-        {{ await '[ $(pgrep -cx paused) = 3 -a -s printed ]'; runtime=$(pgrep -o homenode-runtim); {commands}; }} &
-        job 'echo input | N=clean X="import tempfile; os.fsync(tempfile.mkstemp()[0])$PAUSE; print(input())" ./task > clean & a=$!
-            N=wrote X="f = open(\"log\", \"a\"); f.write(\"line\"); f.flush(); os.fsync(f)$PAUSE" ./task & b=$!
-            N=printed X="print(where, flush=True)$PAUSE" ./task > printed & c=$!
-            for pid in $a $b $c; do wait $pid; echo $?; done; cat clean log printed'; {NOTHING_LEFT}"#
+        r#"{TASK}{{ await '[ $(pgrep -cx paused) = 2 ]'; runtime=$(pgrep -o homenode-runtim); {commands}; }} &
+        job 'X="f = open(\"log\", \"a\"); f.write(where); f.flush(); os.fsync(f); pause()" ./task & a=$!
+            X="print(where, flush=True); pause()" ./task > printed & b=$!
+            for pid in $a $b; do wait $pid; echo $?; done; cat printed log'; {NOTHING_LEFT}; $W --linger 0 true 2>&1"#
     ));
-    assert_eq!(
-        said.stdout, "0\n137\n137\nhome clean\ninput\nlinethere\n",
-        "{said:?}"
-    );
-    assert!(
-        said.stderr.contains("has ended with its container on 2"),
-        "{said:?}"
-    );
+    assert_eq!(said.stdout, "0\n0\nhome\nhome", "{said:?}");
 }
 
 #[test]
@@ -206,23 +291,15 @@ fn a_task_with_an_illegal_instruction_starts_again_at_home() {
     assert_eq!(said, "home\n");
 }
 
-/// The task stops its leader, so home hears long before the task's end that its streams are closed.
 #[test]
-fn so_does_a_task_whose_end_is_reported_late() {
+fn a_reader_gets_the_end_of_an_output_that_a_task_closes_and_then_waits() {
     let said = printed(
-        r#"job "X='where == \"there\" and (os.kill(os.getppid(), 19), os.kill(os.getpid(), 4)); print(where)' ./task" &
-        await 'pgrep -r T homenode-leader > leader'; sleep 1.2; kill -CONT $(< leader); wait $!"#,
+        r#"export Y='
+os.close(1)
+while not os.path.exists("end"): time.sleep(0.01)
+open("ran", "w").write(where)'; job 'X=$Y ./task | { cat; touch end; }'; cat ran"#,
     );
-    assert_eq!(said, "home\n");
-}
-
-#[test]
-fn the_output_of_a_task_ends_when_the_task_closes_it() {
-    let said = printed(
-        r#"job 'X="where == \"there\" or sys.exit(); os.close(1); wait_for(\"end\"); open(\"ran\", \"w\").write(where)" ./task |
-            { cat; touch end; }'; cat ran"#,
-    );
-    assert_eq!(said, "there");
+    assert_eq!(said, "home");
 }
 
 /// The deputy is stopped, so the host hears of the task only after the change.
@@ -239,25 +316,25 @@ fn a_task_runs_its_program_even_if_that_is_gone_right_after_its_spawn() {
 }
 
 #[test]
-fn a_task_takes_from_the_terminal_only_what_it_reads_and_hears_ctrl_c() {
+fn a_task_has_a_terminal_leaves_typed_input_alone_and_hears_ctrl_c() {
     let said = printed(
         r#"cat > line <<'END'
-X='open("ready", "w").write(where); wait_for("typed"); time.sleep(0.3)' ./task; read line; echo $line > got
+X='print(where, os.isatty(1)); open("/dev/tty", "w").write("direct\n")' ./task; touch shown; read line; echo $line > got
+trap : INT; X='signal.signal(2, lambda *_: os._exit(5)); pause()' ./task; echo $? >> got
 X='open("asked", "w").write(input() + where)' ./task
-trap : INT; X='signal.signal(2, lambda *_: os._exit(5)); open("waits", "w").write(where); time.sleep(99)' ./task; echo $? >> got
 END
-        export -f job; { await '[ -s ready ]'; echo first; touch typed; await '[ -s got ]'; echo second
-            await '[ -s waits ]'; printf '\3'; await 'grep -q 5 got'; } | SHELL=/bin/bash script -qec "trap : INT; job '. ./line'" /dev/null > /dev/null
-        cat ready got asked"#,
+        export -f job; { echo first; await 'pgrep -x paused > /dev/null'; printf '\3'; await 'grep -q 5 got'; echo second; await '[ -s asked ]'; } |
+            SHELL=/bin/bash script -qec "trap : INT; job '. ./line'" /dev/null | grep -a 'True\|direct'
+        cat got asked"#,
     );
-    assert_eq!(said, "therefirst\n5\nsecondthere");
+    assert_eq!(said, "there True\r\ndirect\r\nfirst\n5\nsecondhome");
 }
 
 #[test]
 fn nothing_is_left_when_the_job_is_killed() {
     printed(
-        r#"set -m; job 'X="open(\"ready\", \"w\").write(where); time.sleep(99)" ./task' &
-        await 'grep -sq there ready'; disown; kill -9 -$!; set +m"#,
+        r#"set -m; job 'X="pause()" ./task' &
+        await 'pgrep -x paused > /dev/null'; disown; kill -9 -$!; set +m; await '! pgrep -x paused > /dev/null'"#,
     );
 }
 

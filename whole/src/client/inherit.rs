@@ -6,9 +6,11 @@ use std::mem::ManuallyDrop;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use nix::fcntl::{FcntlArg, fcntl};
+use nix::poll::PollFlags;
 use nix::sys::socket::{SockType, UnixAddr, getsockname, getsockopt, sockopt};
 use protocol::messages::supervisor_setup::There;
 use sys::proc_text::{self, fdinfo::FdInfo, stat::Field};
@@ -16,9 +18,10 @@ use sys::{limits, process};
 
 use super::terminal::Terminal;
 use super::{Options, jobserver};
-use crate::shared::by_proc;
 use crate::shared::job::{Channel, FILES_MAX, Inherited, Source, Spec, WORD_BYTES_MAX, Work};
+use crate::shared::transaction::{Held, Supply};
 use crate::shared::view::is_of_container;
+use crate::shared::{by_proc, threads};
 
 /// The devices that the container has, by their minor numbers.
 const MEMORY_DEVICES: [(u32, &str); 5] = [
@@ -37,7 +40,7 @@ pub(super) struct Inheritance {
     files: Vec<File>,
     /// The descriptors themselves, but for the standard ones. A task that starts at home after all needs them.
     originals: Vec<ManuallyDrop<OwnedFd>>,
-    /// The first of them that a job does not get exactly as it is.
+    /// The first of them that a task cannot have.
     pub(super) inexact: Option<i32>,
     terminal: Option<Terminal>,
     is_released: bool,
@@ -86,18 +89,13 @@ impl Inheritance {
         let is_in_pipeline = open
             .iter()
             .any(|open| open.numbers.contains(&1) && open.meta.file_type().is_fifo());
-        let terminal = Terminal::find(
-            open.iter().map(|open| &open.file),
-            is_in_pipeline,
-            threads.is_some(),
-        );
-        let inexact = open
-            .iter()
-            .find(|open| !open.is_exact(terminal.as_ref()))
-            .map(|open| open.numbers[0]);
-        let staying = open
-            .iter()
-            .filter(|open| open.source(terminal.as_ref()).is_none());
+        let terminal = Terminal::find(open.iter().map(|open| &open.file), is_in_pipeline);
+        let source = |open: &Open| match options.work {
+            Work::Task => open.source_for_task(terminal.as_ref()),
+            _ => open.source(terminal.as_ref()),
+        };
+        let staying = open.iter().filter(|open| source(open).is_none());
+        let inexact = staying.clone().map(|open| open.numbers[0]).next();
         let standard = staying
             .flat_map(|open| &open.numbers)
             .find(|number| **number <= 2);
@@ -108,7 +106,7 @@ impl Inheritance {
         }
         let described = open.into_iter().map(|open| {
             // Its number stays taken: otherwise the job's next file would get what is meant for this one.
-            let source = open.source(terminal.as_ref()).unwrap_or(Source::Path {
+            let source = source(&open).unwrap_or(Source::Path {
                 path: "/dev/null".into(),
                 flags: libc::O_PATH,
                 offset: 0,
@@ -124,8 +122,7 @@ impl Inheritance {
             is_confined: options.confined.is_some(),
             command: options.command.clone(),
             bring: options.bring.clone(),
-            file: None,
-            executed: None,
+            task: None,
             environment,
             directory: directory()?.into(),
             umask: proc_text::umask(&status).unwrap_or(0o022),
@@ -167,10 +164,19 @@ impl Inheritance {
         })
     }
 
+    /// Returns the inherited files, but for a jobserver.
+    pub(super) fn files(&self) -> impl Iterator<Item = (&Source, &File)> {
+        self.spec.files.iter().map(|it| &it.source).zip(&self.files)
+    }
+
+    pub(super) fn terminal(&self) -> Option<&File> {
+        self.terminal.as_ref().map(|terminal| &terminal.file)
+    }
+
     /// Returns the files that the deputy relays.
     pub(super) fn streams(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        let all = self.spec.files.iter().zip(&self.files);
-        all.filter(|(inherited, _)| matches!(inherited.source, Source::Stream(_)))
+        self.files()
+            .filter(|(source, _)| matches!(source, Source::Stream(_)))
             .map(|(_, file)| file.as_fd())
     }
 
@@ -215,6 +221,19 @@ impl Inheritance {
                 })
                 .map(|after| file.seek(SeekFrom::Start(after)));
         }
+    }
+}
+
+/// Returns what a read of a pipe or a socket would find.
+pub(super) fn supply(file: &File) -> Supply {
+    let [events] = threads::poll(
+        [Some((file.as_fd(), PollFlags::POLLIN))],
+        Some(Duration::ZERO),
+    );
+    match sys::room::unread(file) {
+        _ if events.is_empty() => Supply::Nothing,
+        Ok(0) => Supply::End,
+        _ => Supply::Bytes,
     }
 }
 
@@ -303,22 +322,33 @@ impl Open {
         .then_some(path)
     }
 
-    /// Whether a program can do with its stand-in all that it is likely to do with the file.
-    fn is_exact(&self, terminal: Option<&Terminal>) -> bool {
-        let (kind, is_standard) = (
-            self.meta.file_type(),
-            self.numbers.iter().all(|number| *number <= 2),
-        );
-        match self.source(terminal) {
-            None => false,
-            Some(Source::Stream(channel)) if kind.is_file() => {
-                is_standard || channel == Channel::Log && self.flags & libc::O_APPEND != 0
+    /// `None`: a task could tell a stand-in from the file.
+    fn source_for_task(&self, terminal: Option<&Terminal>) -> Option<Source> {
+        let (kind, source) = (self.meta.file_type(), self.source(terminal)?);
+        let is_at_end = || {
+            self.flags & libc::O_APPEND != 0
+                || (&self.file).stream_position().ok() == Some(self.meta.len())
+        };
+        let held = match source {
+            Source::Path { flags, .. }
+                if kind.is_file() && flags & libc::O_ACCMODE != libc::O_RDONLY =>
+            {
+                return None;
             }
-            // A pipe that is open both ways is a semaphore.
-            Some(Source::Stream(channel)) if kind.is_fifo() => channel != Channel::Duplex,
-            Some(Source::Stream(_)) => getsockname::<UnixAddr>(self.file.as_raw_fd()).is_ok(),
-            Some(_) => true,
-        }
+            Source::Stream(Channel::Log) if is_at_end() => Held::File(self.meta.len()),
+            Source::Stream(Channel::Output)
+                if kind.is_fifo() && self.flags & libc::O_ACCMODE == libc::O_WRONLY =>
+            {
+                Held::Output
+            }
+            Source::Stream(Channel::Input) if kind.is_fifo() => Held::Input(supply(&self.file)),
+            Source::Stream(_) if getsockname::<UnixAddr>(self.file.as_raw_fd()).is_ok() => {
+                Held::Socket(supply(&self.file))
+            }
+            Source::Stream(_) => return None,
+            _ => return Some(source),
+        };
+        Some(Source::Held(held, self.flags & KEPT_FLAGS))
     }
 
     /// `None`: the file cannot cross.

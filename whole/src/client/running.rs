@@ -14,8 +14,8 @@ use super::inherit::Inheritance;
 use super::report::{self, Waits};
 use super::signals::{self, Signals};
 use super::terminal::Terminal;
-use crate::shared::console::{Console, FOR_PARENT, FromLeader, ToLeader};
-use crate::shared::job::{NOT_WRITTEN, Work};
+use crate::shared::console::{Console, FromLeader, ToLeader};
+use crate::shared::job::NOT_WRITTEN;
 use crate::shared::requests::{self, Outcome, Reply, Request, Started};
 use crate::shared::{dirty_list, local, threads, untold, view};
 
@@ -23,8 +23,6 @@ use crate::shared::{dirty_list, local, threads, untold, view};
 const ENDING: [i32; 4] = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM];
 /// How long after such a signal mosexec still waits for a start, or for the changes of a command that has ended.
 const GRACE: Duration = Duration::from_secs(1);
-/// The signals of job control, which leave no trace in a program.
-const PASSING: [i32; 3] = [libc::SIGTSTP, libc::SIGCONT, libc::SIGWINCH];
 
 pub(super) struct Job {
     /// Each is `None` when it has ended.
@@ -36,9 +34,8 @@ pub(super) struct Job {
     pub(super) started: Started,
     /// The files that the deputy is writing.
     dirty_list: File,
-    is_task: bool,
-    /// Whether anything of it has reached home, or it has got a signal or input.
-    pub(super) has_arrived: bool,
+    /// Whether its command has been started.
+    pub(super) has_begun: bool,
     /// The signals that the command has inherited as ignored.
     ignored: u64,
     /// Set while the user knows that the host is silent.
@@ -88,13 +85,12 @@ impl Job {
             return Ok(Some(Job {
                 deputy: Some(deputy),
                 console: Some(Console::new(console)?),
-                signals: Signals::catch().context("prepare for signals")?,
+                signals: Signals::catch(0).context("prepare for signals")?,
                 terminal: None,
                 waits: Waits::new(options, &started.host),
                 started,
                 dirty_list: dirty_list.into(),
-                is_task: options.work == Work::Task,
-                has_arrived: false,
+                has_begun: false,
                 ignored: inheritance.spec.ignored,
                 silent_since: None,
                 interrupt: None,
@@ -167,10 +163,7 @@ impl Job {
                 self.hear_leader();
             }
             match self.terminal.as_mut().map(|own| own.serve(terminal)) {
-                Some(Ok(Some(message))) => {
-                    self.has_arrived |= matches!(message, ToLeader::Typed(_));
-                    self.tell(&message);
-                }
+                Some(Ok(Some(message))) => self.tell(&message),
                 Some(Err(_)) => {
                     self.terminal = None;
                     self.tell(&ToLeader::HangUp);
@@ -188,7 +181,7 @@ impl Job {
                 self.signals.die_of(signal);
             }
             // After a failure the job's streams end with this process.
-            let _ = self.has_arrived.then(|| inheritance.release());
+            let _ = self.has_begun.then(|| inheritance.release());
         }
         self.last.take()
     }
@@ -199,11 +192,6 @@ impl Job {
             .for_each(|console| console.send(message));
     }
 
-    /// Says a line about the host. For tasks their keeper does that, once.
-    fn remark(&self, line: String) {
-        untold::say(Some(line).filter(|_| !self.is_task).as_slice());
-    }
-
     fn hear_deputy(&mut self) {
         match self.deputy.as_ref().map(local::receive) {
             Some(Ok((Reply::Progress(progress, sent_bytes), _))) => {
@@ -212,16 +200,14 @@ impl Job {
             Some(Ok((Reply::Silent(silence, wait), _))) => {
                 let since = Instant::now().checked_sub(silence);
                 self.silent_since = Some(since.unwrap_or_else(Instant::now));
-                self.remark(report::silence(&self.started.host, wait));
+                untold::say(&[report::silence(&self.started.host, wait)]);
                 self.give_up_if_interrupted();
             }
-            Some(Ok((Reply::Approval(line), _))) => self.remark(line),
-            Some(Ok((Reply::Arrived, _))) => self.has_arrived = true,
-            Some(Ok((Reply::Closed, _))) => self.tell(&ToLeader::Probe),
+            Some(Ok((Reply::Approval(line), _))) => untold::say(&[line]),
             Some(Ok((Reply::Back, _))) => {
                 let silence = self.silent_since.take().map(|since| since.elapsed());
                 let silence = node::host_timeout::shown(silence.unwrap_or_default());
-                self.remark(format!("{} is back after {silence}", self.started.host));
+                untold::say(&[format!("{} is back after {silence}", self.started.host)]);
             }
             last => {
                 (self.last, self.deputy) =
@@ -240,15 +226,8 @@ impl Job {
             return;
         };
         for message in messages {
-            self.has_arrived |= !matches!(message, FromLeader::Stopped(_) | FromLeader::Reads);
             match (&mut self.terminal, message) {
-                (_, FromLeader::ForParent(signal))
-                    if self.is_task && FOR_PARENT.contains(&signal) =>
-                {
-                    // EPERM: as natively.
-                    let _ = sys::signal_sets::kill(nix::unistd::getppid().as_raw(), signal);
-                }
-                (_, FromLeader::Lives) => {}
+                (_, FromLeader::Begun) => self.has_begun = true,
                 (Some(terminal), message) => terminal.queue(message),
                 (None, FromLeader::Stopped(signal)) => self.stop(signal),
                 (None, _) => {}
@@ -261,7 +240,6 @@ impl Job {
         let mut has_continued = false;
         while let Some((signal, is_for_group)) = self.signals.take() {
             has_continued |= signal == libc::SIGCONT;
-            self.has_arrived |= !PASSING.contains(&signal);
             if let Some(size) = self
                 .terminal
                 .as_ref()

@@ -24,8 +24,8 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    /// [`CAUGHT`] must be blocked.
-    pub(super) fn catch() -> io::Result<Signals> {
+    /// [`CAUGHT`] must be blocked, but for those that are `left` to their actions.
+    pub(super) fn catch(left: u64) -> io::Result<Signals> {
         let (socket, of_witness) = UnixStream::pair()?;
         let Side::Parent(witness) = process::fork()? else {
             let _ = testify(of_witness);
@@ -33,7 +33,7 @@ impl Signals {
         };
         socket.set_read_timeout(Some(ANSWER_WITHIN))?;
         Ok(Signals {
-            pending: Pending::open(CAUGHT & !of(libc::SIGCHLD))?,
+            pending: Pending::open(CAUGHT & !left & !of(libc::SIGCHLD))?,
             witness,
             socket,
         })

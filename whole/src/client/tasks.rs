@@ -1,30 +1,40 @@
 //! mosexec as a home proxy starts it for `--tasks`: it stands for a task, or keeps a container for tasks.
 
+mod commit;
+
 use std::ffi::{CString, OsStr, OsString};
-use std::fs::Metadata;
+use std::fs::{File, Metadata};
+use std::io::{self, Seek};
+use std::os::fd::AsFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
-use node::api::job::Client;
-use node::api::task::{self, End, Keeper, Task, Used};
-use sys::limits;
+use nix::poll::PollFlags;
+use nix::unistd::{getpgrp, getppid, getsid};
+use node::api::job::{Client, shown};
+use node::api::task::{self, Dropped, End, Keeper, Task, Used};
+use sys::{limits, signal_sets};
 
 use super::inherit::Inheritance;
-use super::running::Job;
+use super::signals::{self, Signals};
 use super::{Options, Wanted};
-use crate::shared::entries::mtime;
-use crate::shared::job::{NOT_FOUND, Work};
-use crate::shared::requests::{self, Reply};
-use crate::shared::untold;
+use crate::shared::console::{Console, ToLeader};
+use crate::shared::job::{NOT_WRITTEN, Work};
+use crate::shared::requests::{self, Outcome, Reply, Request};
+use crate::shared::transaction::{self, Terms};
+use crate::shared::{clock, local, threads, untold};
+use commit::{Commit, Failure};
 
 /// Attempts to reach the home proxy, which serves only a few at once, and the pause between them.
 const ATTEMPTS: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(2);
 
-const LOST_FILE: &str = "its file has been removed or replaced";
+/// How often the inputs of a task are checked while it runs.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Runs the whole job of a `keeper`, and returns its exit code. Homenode has its `programs` in that directory.
 ///
@@ -71,21 +81,43 @@ pub fn stand_for(task: &Task) -> anyhow::Result<i32> {
         .executable
         .map(|number| format!("/proc/{}/fd/{number}", task.proxy));
     let executed = held.as_ref().and_then(|held| std::fs::metadata(held).ok());
+    let inode = |meta: &Metadata| (meta.dev(), meta.ino());
+    let is_lost = || {
+        (executed.as_ref())
+            .is_some_and(|own| !std::fs::metadata(&file).is_ok_and(|now| inode(&now) == inode(own)))
+    };
+    let terms = Terms {
+        file: file.clone(),
+        pid: std::process::id().cast_signed(),
+        parent: getppid().as_raw(),
+        group: getpgrp().as_raw(),
+        session: getsid(None)?.as_raw(),
+        patience: task.patience,
+    };
+    let mut attempt = Attempt {
+        task,
+        sent: 0,
+        cpu: Duration::ZERO,
+    };
+    let blocked = signal_sets::block(signals::CAUGHT);
+    signal_sets::block(signals::CAUGHT & !stops() | blocked);
     let end = match &mut inheritance {
         Ok(inheritance) => {
-            inheritance.spec.file = Some(file.clone());
-            inheritance.spec.executed = executed.as_ref().map(|meta| (meta.len(), mtime(meta)));
-            match run(task, &options, inheritance) {
-                Ok(code) => return Ok(code),
-                Err(end) => {
-                    sys::signal_sets::block(inheritance.spec.blocked);
-                    end
-                }
+            inheritance.spec.task = Some(terms);
+            match attempt.run(inheritance, is_lost) {
+                Ok(Some(code)) => return Ok(code),
+                Ok(None) => End::Lost,
+                Err(dropped) => End::Dropped(dropped, attempt.cpu),
             }
         }
-        Err(error) => End::Refused(format!("{error:#}")),
+        Err(error) => End::Dropped(Dropped::by_chance(format!("{error:#}")), attempt.cpu),
     };
     tell(task, &end);
+    // The program gets its signals as if they had come at its start.
+    for signal in (1..=signal_sets::LAST).filter(|it| attempt.sent & signal_sets::of(*it) != 0) {
+        signal_sets::kill(std::process::id().cast_signed(), signal)?;
+    }
+    signal_sets::block(blocked);
     let strings = |all: Vec<OsString>| {
         Vec::from_iter(
             all.into_iter()
@@ -95,12 +127,6 @@ pub fn stand_for(task: &Task) -> anyhow::Result<i32> {
     sys::exec::set_environment(strings(entries));
     limits::set(0, limits::RLIMIT_NOFILE, descriptors)?;
     let command = strings(options.command);
-    let inode = |meta: &Metadata| (meta.dev(), meta.ino());
-    let is_lost = || {
-        executed
-            .as_ref()
-            .is_some_and(|own| !std::fs::metadata(&file).is_ok_and(|now| inode(&now) == inode(own)))
-    };
     // By its name where possible: that becomes the name of the process.
     let mut error = std::io::ErrorKind::NotFound.into();
     if !is_lost() {
@@ -122,63 +148,133 @@ fn split(entry: &OsStr) -> Option<(OsString, OsString)> {
     ))
 }
 
-/// Returns the exit code, or why the task is to start at home.
-fn run(task: &Task, options: &Options, inheritance: &mut Inheritance) -> Result<i32, End> {
-    if let Some(number) = inheritance.inexact {
-        let file = std::fs::read_link(format!("/proc/self/fd/{number}")).unwrap_or_default();
-        let file = file.to_string_lossy();
-        // Without the number of its inode, which differs each time.
-        let kind = file
-            .split_once(":[")
-            .filter(|(kind, _)| !kind.starts_with("anon"))
-            .map_or(&*file, |(kind, _)| kind);
-        return Err(End::Refused(format!(
-            "its descriptor {number} cannot cross: {kind}"
-        )));
-    }
-    let deputy = requests::connect(&task.container).or(Err(End::Lost))?;
-    let job = Job::start(options, inheritance, deputy, (None, u32::MAX));
-    // After an error the task may be running.
-    let mut job = job
-        .unwrap_or_else(|error| {
-            untold::say(&[format!("{error:#}")]);
-            sys::process::exit_now(crate::shared::job::FAILED)
-        })
-        .ok_or(End::Lost)?;
-    match job.follow(inheritance) {
-        Some(Reply::Failed(why)) if !job.has_arrived => Err(End::Refused(why)),
-        Some(Reply::Lost(_)) if !job.has_arrived => Err(End::Lost),
-        Some(Reply::Ended(outcome)) => {
-            let status = outcome.exit.status;
-            if libc::WIFSIGNALED(status)
-                && libc::WTERMSIG(status) == libc::SIGILL
-                && !job.has_arrived
-            {
-                return Err(End::Illegal);
-            } else if libc::WEXITSTATUS(status) == NOT_FOUND && inheritance.spec.has_lost_file() {
-                if !job.has_arrived {
-                    return Err(End::Refused(LOST_FILE.to_owned()));
-                }
-                let name = options.command.first().cloned().unwrap_or_default();
-                untold::say(&[format!(
-                    "{} may not have started: {LOST_FILE}",
-                    name.display()
-                )]);
-            }
-            inheritance.take_offsets(&outcome.exit.offsets);
-            untold::say(&outcome.problems);
-            let used = Used {
-                usage: outcome.exit.usage,
-                round_trips: outcome.misses,
-                sent_bytes: outcome.sent_bytes,
-                received_bytes: outcome.received_bytes,
-            };
-            tell(task, &End::Ran(Box::new(used)));
-            Ok(job.end_as(&outcome))
+/// Returns the signals that stop and continue this process. The task computes on, but is not committed meanwhile.
+fn stops() -> u64 {
+    signal_sets::of(libc::SIGTSTP) | signal_sets::of(libc::SIGCONT)
+}
+
+/// The run of a task on its host.
+struct Attempt<'a> {
+    task: &'a Task,
+    /// The signals that it has got, and the time that it has used.
+    sent: u64,
+    cpu: Duration,
+}
+
+impl Attempt<'_> {
+    /// Returns the exit code if the task is committed. `None`: the host is lost. Its file `is_lost` when its path leads
+    /// to another.
+    fn run(
+        &mut self,
+        inheritance: &Inheritance,
+        is_lost: impl Fn() -> bool,
+    ) -> Result<Option<i32>, Dropped> {
+        if let Some(number) = inheritance.inexact {
+            let file = std::fs::read_link(format!("/proc/self/fd/{number}")).unwrap_or_default();
+            let file = file.to_string_lossy();
+            // Without the number of its inode, which differs each time.
+            let kind = file
+                .split_once(":[")
+                .filter(|(kind, _)| !kind.starts_with("anon"))
+                .map_or(&*file, |(kind, _)| kind);
+            return Err(Dropped::by_chance(format!(
+                "its descriptor {number} cannot cross: {kind}"
+            )));
         }
-        lost => {
-            tell(task, &End::Lost);
-            job.die(lost)
+        let (began, parent) = (clock::now(), getppid());
+        let (mut stream, mut signals) = (sys::memfd::create(c"task")?, Signals::catch(stops())?);
+        let Some(outcome) = self.follow(inheritance, &stream, &mut signals)? else {
+            return Ok(None);
+        };
+        self.cpu = outcome.exit.cpu();
+        stream.rewind()?;
+        let transaction = transaction::read(&stream)?.map_err(|it| Dropped {
+            why: shown(&it.why),
+            ..it
+        })?;
+        if is_lost() || getppid() != parent {
+            return Err(Dropped::by_chance("its file or its parent is gone"));
+        }
+        let commit = Commit {
+            inheritance,
+            transaction: &transaction,
+            stream: &stream,
+            began,
+        };
+        let problem = match commit.run(self.task.proxy) {
+            Ok(()) => None,
+            Err(Failure::Dropped(dropped)) => return Err(dropped),
+            Err(Failure::Partial(why)) => Some(why),
+        };
+        let used = Used {
+            usage: outcome.exit.usage,
+            round_trips: outcome.misses,
+            sent_bytes: outcome.sent_bytes,
+            received_bytes: outcome.received_bytes,
+        };
+        tell(self.task, &End::Ran(Box::new(used)));
+        // A reader that never reads must not make this process immortal.
+        signal_sets::block(inheritance.spec.blocked);
+        let status = transaction.status;
+        if let Some(why) =
+            problem.or_else(|| Some(format!("its output is lost: {}", commit.show().err()?)))
+        {
+            let name = inheritance
+                .spec
+                .command
+                .first()
+                .cloned()
+                .unwrap_or_default();
+            untold::say(&[format!(
+                "{} has only had a part of its effects: {why}",
+                name.display()
+            )]);
+            return Ok(Some(NOT_WRITTEN));
+        } else if libc::WIFSIGNALED(status) {
+            signals.die_of(libc::WTERMSIG(status));
+        }
+        Ok(Some(libc::WEXITSTATUS(status)))
+    }
+
+    /// Has the task run, and its result written to the `stream`. `None`: the host is lost or silent.
+    fn follow(
+        &mut self,
+        inheritance: &Inheritance,
+        stream: &File,
+        signals: &mut Signals,
+    ) -> Result<Option<Box<Outcome>>, Dropped> {
+        let (console, of_deputy) = UnixStream::pair()?;
+        let request = Request::Run {
+            spec: Box::new(inheritance.spec.clone()),
+            linger: None,
+            jobs_max: u32::MAX,
+        };
+        let ask = |deputy| {
+            local::send(&deputy, &request, &[of_deputy.as_fd(), stream.as_fd()]).map(|()| deputy)
+        };
+        let Ok(deputy) = requests::connect(&self.task.container).and_then(ask) else {
+            return Ok(None);
+        };
+        drop(of_deputy);
+        let mut console = Console::new(console)?;
+        loop {
+            let files = [deputy.as_fd(), signals.as_fd()].map(|fd| Some((fd, PollFlags::POLLIN)));
+            let [reply, _] = threads::poll(files, Some(LOOK_EVERY));
+            while let Some((signal, is_for_group)) = signals.take() {
+                self.sent |= signal_sets::of(signal);
+                console.send(&ToLeader::Signal {
+                    signal,
+                    is_for_group,
+                });
+            }
+            match (!reply.is_empty()).then(|| local::receive(&deputy)) {
+                Some(Ok((Reply::Ended(outcome), _))) => return Ok(Some(outcome)),
+                Some(Ok((Reply::Failed(why), _))) => return Err(Dropped::by_chance(why)),
+                Some(Ok((Reply::Lost(_) | Reply::Silent(..), _)) | Err::<_, io::Error>(_)) => {
+                    return Ok(None);
+                }
+                _ => commit::check_inputs(inheritance)?,
+            }
         }
     }
 }

@@ -26,12 +26,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 const COURTESY: Duration = Duration::from_millis(50);
 
 pub(super) struct Terminal {
-    file: File,
+    pub(super) file: File,
     is_controlling: bool,
     is_in_pipeline: bool,
-    /// Whether input is only offered, and whether the job has asked for some. Many tasks share a terminal.
-    is_offered: bool,
-    is_wanted: bool,
     /// When input has been seen that is still left to others.
     seen: Option<Instant>,
     untaken: u32,
@@ -75,7 +72,6 @@ impl Terminal {
     pub(super) fn find<'a>(
         mut inherited: impl Iterator<Item = &'a File>,
         is_in_pipeline: bool,
-        is_of_task: bool,
     ) -> Option<Terminal> {
         let controlling = open("/dev/tty").ok();
         let is_controlling = controlling.is_some();
@@ -89,8 +85,7 @@ impl Terminal {
             file,
             is_controlling,
             is_in_pipeline,
-            is_offered: is_of_task,
-            is_wanted: false,
+
             seen: None,
             untaken: 0,
             queue: VecDeque::new(),
@@ -151,12 +146,7 @@ impl Terminal {
     pub(super) fn queue(&mut self, message: FromLeader) {
         match message {
             FromLeader::Taken(reads) => self.untaken = self.untaken.saturating_sub(reads),
-            FromLeader::Reads => self.is_wanted = true,
-            message => {
-                // A program that sets modes may wait for input by poll(2).
-                self.is_offered &= !matches!(message, FromLeader::Modes(_));
-                self.queue.push_back(message);
-            }
+            message => self.queue.push_back(message),
         }
     }
 
@@ -180,11 +170,7 @@ impl Terminal {
         let has_waited = self.courtesy_left().is_none() && self.seen.take().is_some();
         if !events.contains(PollFlags::POLLIN) && !has_waited || !self.is_in_foreground() {
             return Ok(None);
-        } else if self.is_offered && !std::mem::take(&mut self.is_wanted) {
-            let waits = events.contains(PollFlags::POLLIN);
-            self.seen = waits.then(Instant::now);
-            return Ok(waits.then_some(ToLeader::Offer));
-        } else if self.is_in_pipeline && !self.is_offered && !has_waited {
+        } else if self.is_in_pipeline && !has_waited {
             self.seen = Some(Instant::now());
             return Ok(None);
         }

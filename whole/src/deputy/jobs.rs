@@ -222,15 +222,10 @@ fn start(
         .and_then(view::device_of)
         .filter(|_| deputy.setup.confined.is_none());
     let (directory, umask) = (PathBuf::from(&spec.directory), spec.umask);
-    let program = spec
-        .executed
-        .and(spec.file.as_ref())
-        .map(|file| directory.join(file));
     let validate = |mirror: &mut Mirror| {
         // Its keeper has checked all files, and home has been watching them since.
         if work == Work::Task || work.is_of_runtime() {
             mirror.catch_up_fully();
-            program.iter().for_each(|path| mirror.hold_program(path));
             return mirror.list_along_locally(&directory);
         }
         // The host removes saved changes when home has confirmed them.

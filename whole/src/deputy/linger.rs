@@ -51,7 +51,6 @@ impl Deputy {
             }
             state.container.idle_since = None;
             if state.jobs.last == last_job || state.container.is_ending || state.is_lost() {
-                // A loss is no end on purpose: tasks start again after it.
                 state.container.is_ending |= !state.is_lost();
                 return;
             }

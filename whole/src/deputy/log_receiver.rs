@@ -47,20 +47,9 @@ pub(super) fn apply_log(deputy: &Arc<Deputy>, (_sender, mut receiver): (Sender, 
         for Batch {
             mut changes,
             reached,
-            actors,
         } in batches
         {
-            let mut state = lock(&deputy.state);
-            if state.jobs.has_restarts {
-                return;
-            }
-            for id in actors {
-                state
-                    .jobs
-                    .by_id
-                    .entry(id)
-                    .and_modify(|job| job.has_arrived = true);
-            }
+            let state = lock(&deputy.state);
             for change in &mut changes {
                 if let Change::By(authors) = change
                     && authors

@@ -46,11 +46,6 @@ impl Deputy {
             | ToHome::Fetch {
                 is_awaited: true, ..
             } => lock(&self.state).link.round_trips += 1,
-            ToHome::Ask(
-                _,
-                Question::Connect { .. } | Question::OpenFifo { .. } | Question::Bind(..),
-            )
-            | ToHome::Network(_) => lock(&self.state).jobs.note_arrival(),
             _ => {}
         }
         match message {
@@ -168,7 +163,6 @@ impl Deputy {
 
     fn pass_on(&self, id: StreamId, flow: Flow) -> Result<(), String> {
         let mut state = lock(&self.state);
-        state.jobs.note_flow(id, &flow, true);
         if !state.streams.admit(&flow) {
             return Err("it has sent 1 GiB that nobody here reads".to_owned());
         }

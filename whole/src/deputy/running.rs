@@ -15,7 +15,6 @@ use sys::thread::{RankedGuard, lock};
 
 use super::parts::{Deputy, Usage};
 use super::state::State;
-use super::state::jobs::Job;
 use crate::shared::job::Work;
 use crate::shared::requests::{Outcome, Reply};
 use crate::shared::stream::Stream;
@@ -31,8 +30,6 @@ pub(super) struct Running<'a> {
     work: Work,
     streams: Vec<Arc<Stream>>,
     before: Usage,
-    /// Whether the client has been told that its task cannot start again.
-    knows_arrival: bool,
     /// Whether the client has been told that the host is silent.
     knows_silence: bool,
     /// The request for approval that the client has been told.
@@ -59,7 +56,6 @@ impl<'a> Running<'a> {
             work,
             streams,
             before,
-            knows_arrival: false,
             knows_silence: false,
             approval: None,
         }
@@ -83,8 +79,7 @@ impl<'a> Running<'a> {
             let (approval, is_expendable) =
                 (state.link.approval.clone(), state.jobs.is_expendable());
             drop(state);
-            self.tell_arrival(|job| job.has_arrived);
-            self.tell_closing();
+
             if self.work == Work::Task && silence.is_some() && is_expendable {
                 deputy.lose("it is silent".to_owned());
                 return None;
@@ -117,29 +112,6 @@ impl<'a> Running<'a> {
                     }
                 }
             }
-        }
-    }
-
-    /// Tells the client once that its job `has_arrived`. Otherwise a task may start again if the host is lost.
-    fn tell_arrival(&mut self, has_arrived: impl Fn(&Job) -> bool) {
-        if !matches!(self.work, Work::Task | Work::Command) {
-            return;
-        }
-        let mut state = lock(&self.deputy.state);
-        let is_bound = self.knows_arrival || state.jobs.by_id.get(&self.id).is_none_or(has_arrived);
-        state.jobs.has_restarts |= self.work == Work::Task && !is_bound && state.is_lost();
-        drop(state);
-        if is_bound && !std::mem::replace(&mut self.knows_arrival, true) {
-            self.tell(&Reply::Arrived);
-        }
-    }
-
-    /// Tells the client of a stream that its job has closed. The job's death closes streams, too, and is no arrival.
-    fn tell_closing(&self) {
-        let has_closed = (lock(&self.deputy.state).jobs.by_id.get_mut(&self.id))
-            .is_some_and(|job| std::mem::take(&mut job.has_closed));
-        if has_closed && !self.knows_arrival && matches!(self.work, Work::Task | Work::Command) {
-            self.tell(&Reply::Closed);
         }
     }
 
@@ -179,9 +151,7 @@ impl<'a> Running<'a> {
             Reply::Lost(lines) => _ = lines.splice(..0, self.words_of_queue()),
             _ => {}
         }
-        if !matches!(reply, Reply::Lost(_)) {
-            self.tell_arrival(|job| job.has_arrived);
-        }
+
         if self.knows_silence && !matches!(reply, Reply::Lost(_)) {
             self.tell(&Reply::Back);
         }
@@ -297,10 +267,6 @@ impl<'a> Running<'a> {
     fn report_loss(&mut self) -> Reply {
         let (deputy, host) = (self.deputy, &self.deputy.setup.host);
         let lost = lock(&deputy.state).link.lost.clone();
-        if self.work == Work::Task {
-            let is_running = lost.is_none() || lock(&deputy.state).container.is_ending;
-            self.tell_arrival(|job| job.has_arrived || is_running);
-        }
         let Some(why) = lost else {
             let line = format!(
                 "other jobs wait for {host}: this job is killed when that is back, and its changes arrive then"
@@ -309,7 +275,7 @@ impl<'a> Running<'a> {
         };
         if self.work == Work::Keeper {
             return Reply::Lost(vec![format!(
-                "{host} is lost ({why}): its tasks start again here, unless a part of them has arrived"
+                "{host} is lost ({why}): its tasks start again here"
             )]);
         }
         self.streams.iter().for_each(|stream| _ = stream.finish());

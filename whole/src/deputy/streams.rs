@@ -18,8 +18,7 @@ pub(super) struct HomeSide {
 
 impl Side for HomeSide {
     fn send(&self, id: StreamId, flow: Flow) {
-        let mut state = lock(&self.deputy.state);
-        state.jobs.note_flow(id, &flow, false);
+        let state = lock(&self.deputy.state);
         // A detached job outlives this deputy, and must not take that for the end of its input.
         let is_cut_off = state.jobs.record.is_some() && state.is_lost();
         drop(state);

@@ -257,7 +257,7 @@ struct Callers {
     untold: HashMap<i32, (Notification, Verdict)>,
 }
 
-/// Starts the threads that answer the calls of a container, whose files this `kernel` has.
+/// Starts the threads that answer the calls of a job, whose files this `kernel` has. They end with its last process.
 pub(super) fn serve(
     listener: OwnedFd,
     kernel: &Arc<Kernel>,

@@ -9,6 +9,7 @@ pub(super) mod mounts;
 pub(super) mod pty;
 mod results;
 pub(super) mod root;
+mod task;
 pub(super) mod terminals;
 
 use std::io;
@@ -45,14 +46,6 @@ pub(super) struct Container {
     proc: Option<OwnedFd>,
     /// Its user namespace, as the links in `/proc` name that.
     pub(super) namespace: PathBuf,
-}
-
-/// The parts of a container that is ready.
-pub(super) struct Entered {
-    /// The listener of its [calls](super::calls).
-    pub(super) calls: OwnedFd,
-    /// The socket on which its init is asked for new sockets.
-    pub(super) factory: OwnedFd,
 }
 
 fn mounted(root: NodeId, is_read_only: bool, files: Vec<OwnedFd>) -> Option<Mounted> {
@@ -145,13 +138,11 @@ impl Container {
         local::send(&self.socket, &enter, &[]).context("tell the container's init")
     }
 
-    /// Waits until it has done so.
-    pub(super) fn await_root(&self) -> anyhow::Result<Entered> {
-        let (message, files) = self.hear()?;
-        let (FromInit::Entered, Ok([calls, factory])) = (message, <[_; 2]>::try_from(files)) else {
-            bail!("the container's init has sent an unexpected message")
-        };
-        Ok(Entered { calls, factory })
+    /// Waits until it has done so. Returns the socket on which the init is asked for new sockets.
+    pub(super) fn await_root(&self) -> anyhow::Result<OwnedFd> {
+        let (message, mut files) = self.hear()?;
+        let factory = files.pop().filter(|_| matches!(message, FromInit::Entered));
+        factory.context("the container's init has sent an unexpected message")
     }
 
     /// Gives the container home's `mounts`, which `fuse` serves.

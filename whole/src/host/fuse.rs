@@ -158,11 +158,11 @@ impl Server {
 
     fn change(
         &self,
-        (request, file): (&Request, impl FnOnce() -> Option<NodeId>),
+        request: &Request,
         reply: ReplyEmpty,
         mut call: impl FnMut(&mut Replica, Time) -> Result<(), Refusal> + Send + 'static,
     ) {
-        let author = self.files.actors.note(request.pid(), file);
+        let author = self.files.actors.author(request.pid());
         self.files.make_room(0);
         self.files.serve(
             move |replica| replica.by(author, |replica| call(replica, clock::now())),
@@ -276,7 +276,7 @@ impl fuser::Filesystem for Server {
         {
             return self.attr(reply, move |replica| replica.examine(id));
         }
-        let author = self.files.actors.note(request.pid(), || Some(id));
+        let author = self.files.actors.author(request.pid());
         self.files.make_room(0);
         self.attr(reply, move |replica| {
             let now = clock::now();
@@ -536,7 +536,7 @@ impl fuser::Filesystem for Server {
         reply: ReplyEmpty,
     ) {
         let (id, end) = (self.node(ino), offset.saturating_add(length));
-        self.change((request, || Some(id)), reply, move |replica, now| {
+        self.change(request, reply, move |replica, now| {
             replica.allocate(id, offset..end, mode, now)
         });
     }
@@ -645,14 +645,14 @@ impl fuser::Filesystem for Server {
         reply: ReplyEmpty,
     ) {
         let (id, name, value) = (self.node(ino), name.to_owned(), value.to_vec());
-        self.change((request, || Some(id)), reply, move |replica, now| {
+        self.change(request, reply, move |replica, now| {
             replica.set_xattr(id, name.as_bytes(), Some(&value), flags, now)
         });
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (id, name) = (self.node(ino), name.to_owned());
-        self.change((request, || Some(id)), reply, move |replica, now| {
+        self.change(request, reply, move |replica, now| {
             replica.set_xattr(id, name.as_bytes(), None, 0, now)
         });
     }

@@ -24,6 +24,7 @@ use super::files::Files;
 use super::files::shared_memory::{Layers, Pass};
 use super::from_home::Order;
 use super::fuse::Fuse;
+use super::handlers::Handlers;
 use super::services::Services;
 use super::visits;
 use crate::shared::job::{Channel, Exit, Spec, Work};
@@ -39,6 +40,7 @@ const LAST_BYTES_WITHIN: Duration = Duration::from_secs(10);
 pub(super) struct Jobs {
     container: Container,
     fuse: Fuse,
+    handlers: Arc<Handlers>,
     files: Arc<Files>,
     services: Arc<Services>,
     streams: HashMap<StreamId, Arc<Stream>>,
@@ -93,7 +95,7 @@ impl Side for HostSide {
 impl Jobs {
     pub(super) fn new(
         container: Container,
-        fuse: Fuse,
+        (fuse, handlers): (Fuse, Handlers),
         services: Arc<Services>,
         orders: mpsc::Sender<Order>,
     ) -> io::Result<Jobs> {
@@ -115,6 +117,7 @@ impl Jobs {
         Ok(Jobs {
             container,
             fuse,
+            handlers: Arc::new(handlers),
             files: Arc::clone(&services.files),
             services,
             streams: HashMap::default(),
@@ -311,7 +314,7 @@ impl Jobs {
             let stream = Stream::start(id, ours, (channel, End::StandIn), Arc::new(side))
                 .context("start a thread")?;
             self.streams.insert(id, Arc::clone(&stream));
-            if channel == Channel::Log {
+            if channel == Channel::Log && spec.work != Work::Task {
                 self.services.output_locks.add(&theirs, id, &stream)?;
             }
             streams.push(stream);
@@ -349,7 +352,7 @@ impl Jobs {
             .with(|state| (state.jobs == 0).then(|| state.replica.adopt()))
             .is_some();
         self.services.saver.note_job(&spec, is_lone);
-        self.files.actors.begin(job, &spec);
+        self.files.actors.begin(job, spec.work);
         self.invalidate();
         // A daemon of an earlier job may work for this one.
         if self
@@ -386,6 +389,7 @@ impl Jobs {
         self.files
             .with(|state| (state.jobs, state.is_busy) = (state.jobs + 1, true));
         self.files.upload_due.notify_one();
+        let handlers = Arc::clone(&self.handlers);
         let watch = move || {
             let mut is_told = false;
             let mut tell = |report| {
@@ -395,7 +399,12 @@ impl Jobs {
             };
             let executed = || tell((Ok(Exit::default()), Vec::new()));
             let report = match input::receive(&spec, &mut of_job) {
-                Ok(()) => follow(&services, (job, &socket), (spec, of_job), executed),
+                Ok(()) => follow(
+                    (&services, &handlers),
+                    (job, &socket),
+                    (spec, of_job),
+                    executed,
+                ),
                 Err(error) => (Err(format!("{error:#}")), Vec::new()),
             };
             (services.files).with(|state| state.jobs = state.jobs.saturating_sub(1));

@@ -247,8 +247,8 @@ impl Upload {
         let batch = Batch {
             changes: changes.collect::<io::Result<_>>()?,
             reached: batch.reached,
-            actors: self.files.actors.take(),
         };
+        self.files.actors.forget_threads();
         wire::encode(&batch, self.lane.begin());
         self.lane.send_packed(Kind::Whole, 0)?;
         Ok(batch.reached)

@@ -12,7 +12,6 @@ use sys::process::Ids;
 use sys::signal_sets;
 use sys::thread::lock;
 
-use super::calls;
 use super::container::Container;
 use super::detached::job::DetachedJob;
 use super::fifos::{self, Fifos};
@@ -185,7 +184,7 @@ impl Served {
         Ok(listener)
     }
 
-    /// Waits until the init has entered the root, and serves the container's calls.
+    /// Waits until the init has entered the root.
     pub(super) fn complete(
         self,
         detached: Option<Arc<DetachedJob>>,
@@ -199,14 +198,14 @@ impl Served {
             },
             files,
         ) = (self.made, self.files);
-        let entered = container.await_root()?;
+        let factory = container.await_root()?;
         let questions = Arc::new(Questions::new(&files.home));
         let join = || Siblings::join(&files, &self.terminator, &self.saver);
         let services = Arc::new(Services {
             opens: Opens::new(&files, detached.is_some()),
             siblings: has_siblings.then(join).transpose()?,
             locks: Locks::start(&files, &questions)?,
-            network: Network::start(&files, &questions, entered.factory.into(), loan.has_network)
+            network: Network::start(&files, &questions, factory.into(), loan.has_network)
                 .context("set up the container's network")?,
             output_locks: Arc::default(),
             questions: Arc::clone(&questions),
@@ -227,11 +226,13 @@ impl Served {
             loan,
             ids,
         };
-        calls::serve(entered.calls, &files.kernel, move |call| {
-            handlers.serve(call)
-        })?;
         Ok(Ready {
-            jobs: Jobs::new(container, self.fuse, Arc::clone(&services), self.orders)?,
+            jobs: Jobs::new(
+                container,
+                (self.fuse, handlers),
+                Arc::clone(&services),
+                self.orders,
+            )?,
             inbox: self.inbox,
             services,
         })

@@ -15,14 +15,6 @@ use sys::terminal::{Modes, Size};
 
 use crate::shared::encoding;
 
-/// The signals that a task can send to its parent.
-pub(crate) const FOR_PARENT: [i32; 5] = [
-    libc::SIGUSR1,
-    libc::SIGUSR2,
-    libc::SIGALRM,
-    libc::SIGINT,
-    libc::SIGTERM,
-];
 /// Most bytes of a terminal in one message.
 pub(crate) const PIECE_BYTES: usize = 16 << 10;
 
@@ -36,12 +28,8 @@ pub(crate) enum ToLeader {
         signal: i32,
         is_for_group: bool,
     },
-    /// Input waits, which other programs at home may want. The answer is [`FromLeader::Reads`], or none.
-    Offer,
     /// Home's terminal is gone.
     HangUp,
-    /// The job has closed a stream, perhaps by its end. The answer is [`FromLeader::Lives`], or none.
-    Probe,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -52,12 +40,8 @@ pub(crate) enum FromLeader {
     Taken(u32),
     /// The first process has been stopped by this signal.
     Stopped(i32),
-    /// A process waits for input.
-    Reads,
-    /// A task has sent this signal to its parent.
-    ForParent(i32),
-    /// The first process has not begun to exit.
-    Lives,
+    /// The first process has been started.
+    Begun,
 }
 
 /// One end. It never blocks.

@@ -11,6 +11,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use sys::terminal::{Modes, Size};
 
+use super::transaction::{Held, Terms};
+
 /// Most bytes of a job's command line and environment.
 pub(crate) const WORD_BYTES_MAX: usize = 2 << 20;
 /// Most open files that a job inherits.
@@ -34,7 +36,7 @@ pub enum Work {
     Fetch,
     /// It drops those.
     Discard,
-    /// It executes its [file](Spec::file), as a part of a job at home.
+    /// It runs a program of a job at home, as a [transaction](super::transaction).
     Task,
     /// It holds the container open for such parts: see [`Role::Keeper`](node::api::task::Role::Keeper).
     Keeper,
@@ -73,10 +75,7 @@ pub struct Spec {
     pub command: Vec<OsString>,
     /// The patterns of `--bring`.
     pub bring: Vec<node::bring::Wanted>,
-    /// What a task executes. The first word of its command may be anything.
-    pub file: Option<OsString>,
-    /// The size and the mtime of that file when home has executed it, unless it is a script.
-    pub executed: Option<(u64, replica::Time)>,
+    pub task: Option<Terms>,
     pub environment: Vec<(OsString, OsString)>,
     pub directory: OsString,
     pub umask: u32,
@@ -105,8 +104,7 @@ impl Spec {
             is_confined: false,
             command: Vec::new(),
             bring: Vec::new(),
-            file: None,
-            executed: None,
+            task: None,
             environment: Vec::new(),
             directory: "/".into(),
             umask: 0o022,
@@ -133,18 +131,6 @@ impl Spec {
             .map(|(_, value)| value)
     }
 
-    /// Whether a task's file has been removed or replaced since home has executed it.
-    pub(crate) fn has_lost_file(&self) -> bool {
-        self.file
-            .as_ref()
-            .zip(self.executed)
-            .is_some_and(|(file, (size, time))| {
-                !std::fs::metadata(file).is_ok_and(|meta| {
-                    meta.len() == size && super::entries::mtime(&meta).is_stored_as(time)
-                })
-            })
-    }
-
     /// Returns the directories for temporary files.
     pub(crate) fn temporary_directories(&self) -> impl Iterator<Item = PathBuf> {
         self.variable("TMPDIR")
@@ -153,10 +139,13 @@ impl Spec {
             .chain(["/tmp".into()])
     }
 
-    /// Returns the job's streams, the console first.
+    /// Returns the job's streams, the console first. A task has one more, for its transaction.
     pub(crate) fn streams(&self) -> impl Iterator<Item = Channel> {
         let of_files = self.files.iter().filter_map(|file| file.source.channel());
-        std::iter::once(Channel::Console).chain(of_files)
+        let of_task = self.task.iter().map(|_| Channel::Log);
+        std::iter::once(Channel::Console)
+            .chain(of_files)
+            .chain(of_task)
     }
 }
 
@@ -184,6 +173,8 @@ pub enum Source {
     Tokens(u32),
     /// It is a pipe with so many bytes, which are relayed before the command starts.
     Ahead(u64),
+    /// A task has a stand-in for it, with these flags.
+    Held(Held, i32),
 }
 
 impl Source {

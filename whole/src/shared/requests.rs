@@ -60,10 +60,6 @@ pub(crate) enum Reply {
     Approval(String),
     /// It is heard again.
     Back,
-    /// Something of the job has reached home, so it cannot start again.
-    Arrived,
-    /// The job has closed one of its streams, and the end of the job is not known.
-    Closed,
     Ended(Box<Outcome>),
     /// The command has not begun, and never will.
     Failed(String),

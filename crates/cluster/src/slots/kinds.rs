@@ -20,6 +20,10 @@ pub(super) enum Expected {
     Computes(Usage),
 }
 
+/// A program stays at home when so many more of its tasks have been dropped than committed, also in so many later jobs.
+pub(super) const DROPS_MAX: i32 = 3;
+const BARRED_JOBS: u8 = 16;
+
 /// The runs of one program, or of all programs of one executable.
 #[derive(Debug, Clone, Default)]
 struct Kind {
@@ -31,6 +35,10 @@ struct Kind {
     witness: Option<Pid>,
     /// Whether a run has shown that it cannot be a task.
     is_kept: bool,
+    /// See [`Entry::barred`].
+    barred: u8,
+    /// How many more of its tasks have been dropped than committed.
+    drops: i32,
     /// Whether a run was long enough for the next to be worth a host, perhaps.
     is_doubted: bool,
     /// The margins of its runs as tasks, and the most bytes of files that one of their descendants has mapped.
@@ -88,13 +96,23 @@ impl Kinds {
         for entry in entries.iter().take(PROGRAMS_MAX / 2) {
             let kind = self.programs.entry(entry.program()).or_default();
             kind.record.get_or_insert_with(|| entry.record());
+            kind.is_kept |= entry.barred > 0;
+            kind.barred = entry.barred.saturating_sub(1);
         }
     }
 
     pub(super) fn take_lessons(&mut self) -> Vec<Entry> {
         let entry = |program| match self.programs.get(&program)? {
-            // The next job finds out again why.
-            Kind { is_kept: true, .. } => Some(Entry::new(program, &Record::default())),
+            // Unless it is barred, the next job finds out again why.
+            Kind {
+                is_kept: true,
+                barred,
+                ..
+            } => {
+                let mut entry = Entry::new(program, &Record::default());
+                entry.barred = *barred;
+                Some(entry)
+            }
             kind => Some(Entry::new(program, &kind.record?)),
         };
         take(&mut self.lessons)
@@ -130,6 +148,20 @@ impl Kinds {
         if !std::mem::replace(&mut similar.is_kept, true) && similar.record.take().is_some() {
             self.lessons.insert(program);
         }
+    }
+
+    /// Adds `weight` to the drops of `program`; a commit has -1. Returns whether it is barred from now on.
+    pub(super) fn weigh_drop(&mut self, program: Program, weight: i32) -> bool {
+        let [similar, _] = self.of(program);
+        similar.drops = similar.drops.saturating_add(weight);
+        let is_barred = weight > 0 && similar.drops >= DROPS_MAX;
+        similar.barred = if is_barred {
+            BARRED_JOBS
+        } else {
+            similar.barred
+        };
+        self.lessons.extend(is_barred.then_some(program));
+        is_barred
     }
 
     pub(super) fn is_kept(&self, program: Program) -> bool {

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use super::kinds::DROPS_MAX;
 use super::process::{Process, State};
 use super::{Pid, Slots, Step};
 use crate::explanation::Decision;
@@ -16,6 +17,10 @@ use crate::tuning::{
     DOUBTED_SECONDS, FIRST_HOST_AFTER, HELPER_SECONDS, LONG_TASK, QUEUED_MAX, STARTED_SECONDS,
     WARM_WITHIN, WORTH_FILLING,
 };
+
+/// The units of one compiler differ by a factor of a hundred, but few of them take longer than this.
+const PATIENCE_MIN: Duration = Duration::from_secs(60);
+const PATIENCE_FACTOR: f64 = 10.0;
 
 /// A process as a possible task.
 #[derive(Debug, Clone, Copy, Default)]
@@ -65,6 +70,30 @@ impl Slots {
     /// That program probably finds its inputs on this `host`.
     pub fn locate_inputs(&mut self, pid: Pid, host: Option<NodeId>) {
         (self.processes.entry(pid)).and_modify(|process| process.task.inputs = host);
+    }
+
+    /// The task of process `pid` has been committed.
+    pub fn commit(&mut self, pid: Pid) {
+        (self.processes.get(&pid)).map(|process| self.kinds.weigh_drop(process.program, -1));
+    }
+
+    /// It has been dropped. A program whose only task has broken a rule stays at home at once.
+    pub fn drop_task(&mut self, pid: Pid, is_by_rule: bool) {
+        let weight = if is_by_rule { DROPS_MAX } else { 1 };
+        if (self.processes.get(&pid)).is_some_and(|it| self.kinds.weigh_drop(it.program, weight)) {
+            self.keep_at_home(pid);
+        }
+    }
+
+    /// Returns for how long the task of process `pid` may compute while it holds back its effects.
+    pub fn patience(&self, pid: Pid) -> Duration {
+        let usual = self
+            .processes
+            .get(&pid)
+            .and_then(|it| self.kinds.typical(it.program));
+        let more =
+            Duration::try_from_secs_f64(usual.map_or(0.0, |it| it.usage.cpu * PATIENCE_FACTOR));
+        PATIENCE_MIN.saturating_add(more.unwrap_or_default())
     }
 
     /// The task of process `pid` is about to start again at home. Nothing is learned from the attempt.

@@ -50,19 +50,52 @@ pub struct Task {
     pub executable: Option<i32>,
     /// The threads that a jobserver allows it there.
     pub threads: u32,
+    /// For how long it may compute while it holds back changes or output.
+    pub patience: Duration,
 }
 
 /// How a task's time on its host has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum End {
-    /// It has run to its end.
+    /// It is committed.
     Ran(Box<Used>),
-    /// It cannot run there, for this reason. The process executes it at home.
-    Refused(String),
-    /// The same because the host's processor lacks one of its instructions.
-    Illegal,
-    /// The host is lost. The process executes it at home, or dies.
+    /// The process executes it at home. It has used so much CPU time in vain.
+    Dropped(Dropped, Duration),
+    /// The same because the host is lost.
     Lost,
+}
+
+/// Why a task starts again at home.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Dropped {
+    /// For the user.
+    pub why: String,
+    /// Whether it has done what no task may do, and is likely to do so again.
+    pub is_by_rule: bool,
+}
+
+impl Dropped {
+    /// It has done what no task may do.
+    pub fn by_rule(why: impl Into<String>) -> Dropped {
+        Dropped {
+            why: why.into(),
+            is_by_rule: true,
+        }
+    }
+
+    /// Its next run may fare better.
+    pub fn by_chance(why: impl Into<String>) -> Dropped {
+        Dropped {
+            why: why.into(),
+            is_by_rule: false,
+        }
+    }
+}
+
+impl From<std::io::Error> for Dropped {
+    fn from(error: std::io::Error) -> Dropped {
+        Dropped::by_chance(format!("it could not be kept apart: {error}"))
+    }
 }
 
 /// What a task has used. Its traffic is that of the container since the last task has ended.

@@ -18,10 +18,10 @@ const INHERITED_LISTENER: &str = "this login has a seccomp filter with a listene
 ///
 /// # Errors
 /// What has taken it, and what to do.
-pub(crate) fn check_listener_is_free() -> Result<(), String> {
+pub fn check_listener_is_free() -> Result<(), String> {
     let is_free = || {
         let installed = nix::sys::prctl::set_no_new_privs()
-            .map(|()| install_with([&[], &[]], libc::SECCOMP_RET_ALLOW, 0));
+            .map(|()| install_with([&[], &[]], [libc::SECCOMP_RET_ALLOW; 2], 0));
         !matches!(installed, Ok(Err(error)) if error.kind() == io::ErrorKind::ResourceBusy)
     };
     match crate::confinement::filters() == 0 || crate::process::succeeds_apart(is_free) {
@@ -67,7 +67,7 @@ pub fn install(calls: impl Iterator<Item = (i64, When)>) -> io::Result<OwnedFd> 
     let rows = Vec::from_iter(calls.map(|(nr, when)| (nr, when, Action::Notify)));
     install_with(
         [&rows, &[]],
-        libc::SECCOMP_RET_USER_NOTIF,
+        [libc::SECCOMP_RET_ALLOW, libc::SECCOMP_RET_USER_NOTIF],
         libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV,
     )
 }
@@ -79,6 +79,8 @@ pub enum Action {
     Notify,
     /// It fails with this errno.
     Fail(i32),
+    /// The kernel makes it.
+    Allow,
 }
 
 /// A call's number, and what becomes of the call when.
@@ -90,11 +92,22 @@ pub type Row = (i64, When, Action);
 /// # Errors
 /// As of [`install`].
 pub fn install_rows(native: &[Row], i386: &[Row]) -> io::Result<OwnedFd> {
-    let wait = match crate::features::has_wait_killable() {
+    install_with([native, i386], [libc::SECCOMP_RET_ALLOW; 2], best_wait())
+}
+
+/// Installs a filter that notifies each call for which there is no row.
+///
+/// # Errors
+/// As of [`install`].
+pub fn install_for_all_but(rows: &[Row]) -> io::Result<OwnedFd> {
+    install_with([rows, &[]], [libc::SECCOMP_RET_USER_NOTIF; 2], best_wait())
+}
+
+fn best_wait() -> libc::c_ulong {
+    match crate::features::has_wait_killable() {
         true => libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV,
         false => 0,
-    };
-    install_with([native, i386], libc::SECCOMP_RET_ALLOW, wait)
+    }
 }
 
 fn load_number() -> seccompiler::sock_filter {
@@ -107,6 +120,7 @@ fn compile(rows: &[Row]) -> Vec<seccompiler::sock_filter> {
     for &(nr, when, action) in rows {
         let action = match action {
             Action::Notify => libc::SECCOMP_RET_USER_NOTIF,
+            Action::Allow => libc::SECCOMP_RET_ALLOW,
             Action::Fail(errno) => libc::SECCOMP_RET_ERRNO | errno as u32,
         };
         let action = op(RETURN, 0, 0, action);
@@ -145,7 +159,7 @@ fn compile(rows: &[Row]) -> Vec<seccompiler::sock_filter> {
 
 fn install_with(
     [native, i386]: [&[Row]; 2],
-    for_other_abi: u32,
+    [for_other_call, for_other_abi]: [u32; 2],
     flags: libc::c_ulong,
 ) -> io::Result<OwnedFd> {
     let i386 = compile(i386);
@@ -164,7 +178,7 @@ fn install_with(
         op(RETURN, 0, 0, for_other_abi),
     ]);
     all.extend(compile(native));
-    all.push(op(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW));
+    all.push(op(RETURN, 0, 0, for_other_call));
     let program = libc::sock_fprog {
         len: u16::try_from(all.len()).map_err(io::Error::other)?,
         filter: all.as_mut_ptr().cast(),

@@ -111,14 +111,7 @@ impl Container {
     fn encode_batch(&mut self, change: Change) -> Vec<u8> {
         self.serial += 1;
         let (mut bytes, changes, reached) = (Vec::new(), vec![change], self.serial);
-        wire::encode(
-            &Batch {
-                changes,
-                reached,
-                actors: vec![1],
-            },
-            &mut bytes,
-        );
+        wire::encode(&Batch { changes, reached }, &mut bytes);
         bytes
     }
 

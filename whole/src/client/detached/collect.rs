@@ -197,7 +197,7 @@ pub fn attach(options: &Options, name: &str, cancels: bool) -> anyhow::Result<i3
         }
     };
     if libc::WIFSIGNALED(status) {
-        Signals::catch()?.die_of(libc::WTERMSIG(status));
+        Signals::catch(0)?.die_of(libc::WTERMSIG(status));
     }
     Ok(libc::WEXITSTATUS(status))
 }

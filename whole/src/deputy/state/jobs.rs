@@ -8,7 +8,7 @@ use replica::{ANYBODY, Seq};
 use crate::deputy::mirror::Authors;
 use crate::shared::detached::Record;
 use crate::shared::job::Work;
-use crate::shared::wire::{Closing, Ending, Flow, JobId, StreamId};
+use crate::shared::wire::{Ending, JobId};
 
 /// Most problems that wait for a job to tell them.
 const PROBLEMS_MAX: usize = 40;
@@ -21,8 +21,6 @@ pub(crate) struct Jobs {
     pub(crate) last_command: JobId,
     /// No process is left of the jobs up to this one, and their changes end with this entry.
     pub(crate) idle: (JobId, Seq),
-    /// Whether a task has started again at home, so that no further change of the container may be made.
-    pub(crate) has_restarts: bool,
     /// Problems that have come while no job ran.
     pub(crate) untold: Vec<String>,
     /// That of the container's detached job. It takes all problems.
@@ -33,10 +31,6 @@ pub(crate) struct Job {
     pub(crate) work: Work,
     /// The pid of its mosexec.
     pub(crate) stand_in: i32,
-    /// Whether home has got a change, output or a connection of it, or has given it input.
-    pub(crate) has_arrived: bool,
-    /// Whether it has closed one of its streams since its client was last told.
-    pub(crate) has_closed: bool,
     /// Whether it waits for none of its changes any more: home has applied them, or the user has given it up.
     pub(crate) is_finished: bool,
     pub(crate) ending: Option<Result<Ending, String>>,
@@ -48,8 +42,7 @@ impl Job {
         Job {
             work,
             stand_in,
-            has_arrived: false,
-            has_closed: false,
+
             is_finished: false,
             ending: None,
             problems: Vec::new(),
@@ -70,7 +63,7 @@ impl Jobs {
         let jobs = self
             .by_id
             .iter()
-            .filter(|(_, job)| !job.is_finished && job.work != Work::Keeper);
+            .filter(|(_, job)| !job.is_finished && !matches!(job.work, Work::Keeper | Work::Task));
         jobs.map(|(id, _)| *id).collect()
     }
 
@@ -82,37 +75,9 @@ impl Jobs {
         self.unfinished()
     }
 
-    /// Records that some process of the container has acted on home.
-    pub(crate) fn note_arrival(&mut self) {
-        self.working().for_each(|job| job.has_arrived = true);
-    }
-
-    /// Records a step of a stream that a job has inherited, and that `comes_home` or else goes to the host.
-    pub(crate) fn note_flow(&mut self, id: StreamId, flow: &Flow, comes_home: bool) {
-        // mosexec hears the console itself.
-        if let StreamId::Inherited(job, 1..) = id
-            && let Some(job) = self.by_id.get_mut(&job)
-        {
-            match flow {
-                Flow::Data { is_peeked, .. } => job.has_arrived |= !is_peeked,
-                // Nobody has read the input.
-                Flow::Credit(0) => {}
-                Flow::Credit(_)
-                | Flow::End {
-                    how: Closing::Shutdown,
-                    ..
-                } => job.has_arrived |= comes_home,
-                _ => job.has_closed |= comes_home,
-            }
-        }
-    }
-
     /// Whether all that runs in the container could start again at home.
     pub(crate) fn is_expendable(&mut self) -> bool {
-        self.idle.0 >= self.last_command
-            && self
-                .working()
-                .all(|job| job.work == Work::Task && !job.has_arrived)
+        self.idle.0 >= self.last_command && self.working().all(|job| job.work == Work::Task)
     }
 
     pub(crate) fn has_processes(&self) -> bool {

@@ -70,15 +70,10 @@ pub(crate) fn execute(mut spec: Spec, files: Vec<OwnedFd>, saved: &Saved) -> i32
             .into_iter()
             .filter_map(|word| CString::new(word.into_vec()).ok()),
     );
-    let error = match &spec.file {
-        // Its mosexec still has the file, and starts it at home.
-        Some(_) if spec.has_lost_file() => return NOT_FOUND,
-        Some(file) => sys::exec::replace_by(file, &command),
+    let error = match &spec.task {
+        Some(terms) => sys::exec::replace_by(&terms.file, &command),
         None => sys::exec::replace(&command),
     };
-    if spec.has_lost_file() {
-        return NOT_FOUND;
-    }
     let errno = nix::errno::Errno::from_raw(error.raw_os_error().unwrap_or(libc::EINVAL));
     eprintln!(
         "mosexec: {}: {}",

@@ -11,6 +11,7 @@ use crate::shared::saved::{self, Replayed};
 use crate::shared::untold::{self, NAMED_MAX, say};
 
 /// The saved changes that a job is given.
+#[derive(Default)]
 pub(crate) struct Saved {
     pub(crate) files: Vec<File>,
     pub(crate) terms: Terms,

@@ -5,7 +5,7 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, bail};
 use nix::poll::PollFlags;
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
@@ -19,7 +19,7 @@ use super::mounts::{Mounts, Wanted};
 use super::terminals::Terminals;
 use super::{leader, root};
 use crate::host::loan::{Bind, Loan};
-use crate::host::{handlers, network};
+use crate::host::network;
 use crate::shared::interpreters::{Registered, Rules};
 use crate::shared::wire::JobId;
 use crate::shared::{local, locate, threads};
@@ -53,7 +53,7 @@ pub(crate) enum ToInit {
 #[derive(Serialize, Deserialize)]
 pub(crate) enum FromInit {
     Mounted,
-    /// Comes with the files of [`Entered`](super::Entered).
+    /// Comes with the socket on which the init is asked for new sockets.
     Entered,
     Failed(String),
     /// No process is left of the jobs up to this one.
@@ -126,16 +126,9 @@ fn prepare(parent: &UnixStream, ids: Ids, loan: &Loan) -> anyhow::Result<(UnixSt
         .into_iter()
         .try_for_each(sys::privileges::bound)
         .context("drop capabilities")?;
-    let calls = handlers::trap(ids, loan).map_err(|error| match error.raw_os_error() {
-        Some(libc::EBUSY) => anyhow!("another program serves the system calls of this login by seccomp, as WSL2 does with mirrored networking, and the kernel allows only one: use another host"),
-        _ => anyhow!("install a seccomp filter: {error}"),
-    })?;
+    sys::seccomp::watch::check_listener_is_free().map_err(anyhow::Error::msg)?;
     let (factory, of_parent) = UnixStream::pair()?;
-    local::send(
-        parent,
-        &FromInit::Entered,
-        &[calls.as_fd(), of_parent.as_fd()],
-    )?;
+    local::send(parent, &FromInit::Entered, &[of_parent.as_fd()])?;
     Ok((factory, Mounts::new(fuse, device, ids)?))
 }
 

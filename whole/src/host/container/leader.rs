@@ -3,29 +3,25 @@
 
 use std::fs::File;
 use std::io::{Read, Seek, Write};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, bail, ensure};
 use nix::poll::PollFlags;
 use nix::unistd::{Pid, getpgrp, setpgid, setsid};
-use node::api::job_setup::JOBS_MAX;
 use serde::{Deserialize, Serialize};
-use sys::proc_text::{
-    self,
-    stat::{self, Stat},
-};
 use sys::process::{self, Side};
 use sys::signal_sets::{self, Pending};
 
 use super::fetch::{self, Saved};
 use super::pty::Pty;
 use super::results::Results;
-use super::{command, root};
+use super::{command, root, task};
+use crate::host::handlers;
 use crate::host::loan::Loan;
-use crate::shared::console::{Console, FOR_PARENT, FromLeader, ToLeader};
+use crate::shared::console::{Console, FromLeader, ToLeader};
 use crate::shared::job::{Exit, Source, Spec, Work};
 use crate::shared::{local, threads};
 
@@ -40,7 +36,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(2);
 #[derive(Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "each is sent at once")]
 pub(crate) enum Report {
-    /// The job has this session.
+    /// The job has this session. Comes with the listener of its [calls](crate::host::calls).
     Leads(i32),
     /// The command of a detached job has been executed.
     Executed,
@@ -56,7 +52,6 @@ struct Leader {
     command: i32,
     /// `None`: mosexec has gone.
     console: Option<Console>,
-    is_task: bool,
     /// A detached job has its container to itself, and consists of all processes there.
     is_detached: bool,
     /// The saved changes, if it fetches them.
@@ -79,7 +74,7 @@ pub(crate) fn refuse(socket: &UnixStream, why: String) {
 pub(crate) fn run(socket: &UnixStream, master: Option<File>, loan: &Loan) -> i32 {
     match Leader::start(socket, master, loan) {
         // No refusal: the command has begun, and home might run it again.
-        Ok(leader) => leader.lead(socket).is_err().into(),
+        Ok(leader) => leader.is_some_and(|it| it.lead(socket).is_err()).into(),
         Err(error) => {
             refuse(socket, format!("{error:#}"));
             1
@@ -87,7 +82,7 @@ pub(crate) fn run(socket: &UnixStream, master: Option<File>, loan: &Loan) -> i32
     }
 }
 
-fn reopen(path: &std::ffi::OsStr, flags: i32, offset: u64) -> anyhow::Result<File> {
+pub(super) fn reopen(path: &std::ffi::OsStr, flags: i32, offset: u64) -> anyhow::Result<File> {
     let access = flags & libc::O_ACCMODE;
     let opened = File::options()
         .read(access != libc::O_WRONLY)
@@ -102,31 +97,29 @@ fn reopen(path: &std::ffi::OsStr, flags: i32, offset: u64) -> anyhow::Result<Fil
     Ok(file)
 }
 
-/// Returns a pipe with so many `tokens`, open for reading and writing.
-fn jobserver(tokens: u32) -> std::io::Result<File> {
-    let (read, mut write) = std::io::pipe()?;
-    write.write_all(&vec![b'+'; tokens.min(JOBS_MAX) as usize])?;
-    File::options()
-        .read(true)
-        .write(true)
-        .open(format!("/proc/self/fd/{}", read.as_raw_fd()))
-}
-
-/// Whether a process has a thread that has not begun to exit.
-fn lives(pid: i32) -> bool {
-    let threads = proc_text::numbers_in(format!("/proc/{pid}/task"));
-    threads.is_ok_and(|mut all| all.any(|thread| !Stat::of(&stat::text(thread)).is_exiting()))
-}
-
 impl Leader {
-    fn start(socket: &UnixStream, master: Option<File>, loan: &Loan) -> anyhow::Result<Leader> {
+    /// `None`: the job is a task, which needs no leader.
+    fn start(
+        socket: &UnixStream,
+        master: Option<File>,
+        loan: &Loan,
+    ) -> anyhow::Result<Option<Leader>> {
         nix::sys::prctl::set_name(c"homenode-leader")?;
         let ((mut spec, terms), streams): ((Spec, _), _) =
             local::receive(socket).context("receive the job")?;
+        if spec.work == Work::Task {
+            return task::start(socket, spec, streams).map(|()| None);
+        }
+        ensure!(
+            spec.work != Work::Keeper || task::is_possible(),
+            "it can run no tasks, because a user can mount no overlay there: that needs Linux 5.11"
+        );
         let mut streams = streams.into_iter();
         let mut next_stream = || streams.next().context("a stream is missing");
-        let console = Console::new(next_stream()?.into())?;
-        local::send(socket, &Report::Leads(setsid()?.as_raw()), &[])?;
+        let mut console = Console::new(next_stream()?.into())?;
+        let calls = handlers::trap(process::ids(), loan).context("install a seccomp filter")?;
+        local::send(socket, &Report::Leads(setsid()?.as_raw()), &[calls.as_fd()])?;
+        drop(calls);
         root::show(loan)?;
         loan.adapt(&mut spec.environment);
         let results = Results::expect(&spec, loan);
@@ -146,7 +139,7 @@ impl Leader {
         for file in &spec.files {
             files.push(match &file.source {
                 Source::Stream(_) | Source::Ahead(_) => next_stream()?,
-                Source::Tokens(count) => jobserver(*count).context("make a jobserver")?.into(),
+                Source::Tokens(_) | Source::Held(..) => bail!("the job has a descriptor of a task"),
                 Source::Terminal => pty
                     .as_ref()
                     .context("a terminal is missing")?
@@ -183,40 +176,31 @@ impl Leader {
             }
         };
         enter_group(command);
+        console.send(&FromLeader::Begun);
         if let Some((mut failure, of_child)) = exec {
             drop(of_child);
             if failure.read(&mut [0])? == 0 {
                 local::send(socket, &Report::Executed, &[])?;
             }
         }
-        Ok(Leader {
+        Ok(Some(Leader {
             command,
             console: Some(console),
-            is_task: work == Work::Task,
             is_detached,
             fetched: (work == Work::Fetch).then_some(saved),
             is_abandoned: false,
             pty,
             reopened,
             results,
-        })
+        }))
     }
 
     fn lead(mut self, socket: &UnixStream) -> anyhow::Result<()> {
         std::env::set_current_dir("/")?;
-        let heard = FOR_PARENT
-            .into_iter()
-            .filter(|_| self.is_task)
-            .chain([libc::SIGCHLD]);
-        let children = Pending::open(heard.map(signal_sets::of).sum())?;
+        let children = Pending::open(signal_sets::of(libc::SIGCHLD))?;
         let status = loop {
-            self.pass_signals_home(&children);
-            let changed = signal_sets::changed_child()?;
-            // A task's last signal precedes its end.
-            if changed.is_some() {
-                self.pass_signals_home(&children);
-            }
-            match changed {
+            children.take();
+            match signal_sets::changed_child()? {
                 // An orphan of a detached job.
                 Some((pid, _)) if pid != self.command => {}
                 Some((_, status)) if libc::WIFSTOPPED(status) => {
@@ -276,7 +260,7 @@ impl Leader {
     fn await_orphans(&mut self, children: &Pending, socket: &UnixStream) -> std::io::Result<()> {
         let mut report = Some(Report::Outlived);
         loop {
-            self.pass_signals_home(children);
+            children.take();
             match signal_sets::changed_child() {
                 Ok(Some(_)) => {}
                 Ok(None) if let Some(report) = report.take() => local::send(socket, &report, &[])?,
@@ -291,13 +275,6 @@ impl Leader {
         self.console
             .iter_mut()
             .for_each(|console| console.send(message));
-    }
-
-    /// Takes the `pending` signals. Those that a task has sent are meant for its parent at home.
-    fn pass_signals_home(&mut self, pending: &Pending) {
-        let signals =
-            std::iter::from_fn(|| pending.take()).filter(|signal| *signal != libc::SIGCHLD);
-        signals.for_each(|signal| self.tell(&FromLeader::ForParent(signal)));
     }
 
     /// Waits for something to do, and does it.
@@ -348,11 +325,6 @@ impl Leader {
                 .iter_mut()
                 .for_each(|pty| pty.queue(bytes.to_vec())),
             ToLeader::Resize(size) => self.pty.iter().for_each(|pty| pty.resize(size)),
-            ToLeader::Offer if self.pty.as_ref().is_some_and(Pty::has_reader) => {
-                self.tell(&FromLeader::Reads)
-            }
-            ToLeader::Probe if lives(self.command) => self.tell(&FromLeader::Lives),
-            ToLeader::Offer | ToLeader::Probe => {}
             ToLeader::HangUp => self.pty = None,
             // It reaches all but the init and this process. ESRCH: there is no other.
             ToLeader::Signal { signal, .. } if self.is_detached => {

@@ -3,13 +3,11 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
 use nix::poll::PollFlags;
 use nix::unistd::{Pid, tcgetpgrp, tcsetpgrp};
-use sys::process::{self, Side};
 use sys::terminal::{self, LOCAL_FLAGS, Modes, Size};
 
 use crate::shared::console::{FromLeader, PIECE_BYTES};
@@ -106,26 +104,6 @@ impl Pty {
             taken += u32::from(self.typed.pop_front_if(|typed| typed.is_empty()).is_some());
         }
         (taken > 0).then_some(FromLeader::Taken(taken))
-    }
-
-    /// Whether a process is blocked in a read of the terminal. It then holds a lock, for which a read of no bytes does
-    /// not wait. A process outside of the session tries that: job control would refuse this one.
-    pub(crate) fn has_reader(&self) -> bool {
-        let is_locked = || {
-            nix::unistd::setsid()?;
-            let flags = libc::O_NOCTTY | libc::O_NONBLOCK;
-            let path = format!("/proc/self/fd/{}", self.slave.as_raw_fd());
-            File::options()
-                .read(true)
-                .custom_flags(flags)
-                .open(path)?
-                .read(&mut [])
-        };
-        match process::fork() {
-            Ok(Side::Child) => process::exit_now(is_locked().is_err().into()),
-            Ok(Side::Parent(pid)) => process::wait_for(pid).map_or(true, |status| status != 0),
-            Err(_) => true,
-        }
     }
 
     /// Returns what the job has done next.

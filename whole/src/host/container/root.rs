@@ -32,12 +32,12 @@ const PLAIN: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV);
 pub(crate) const FUSE_FLAGS: MsFlags = PLAIN.union(MsFlags::MS_NOATIME);
 const NO_TEXT: Option<&str> = None;
 
-fn mount_new(kind: &str, at: &str, flags: MsFlags, options: &str) -> nix::Result<()> {
+pub(super) fn mount_new(kind: &str, at: &str, flags: MsFlags, options: &str) -> nix::Result<()> {
     nix::mount::mount(Some(kind), at, Some(kind), flags, Some(options))
 }
 
 /// Returns the flags for another mount of `/proc` or `/sys`. A user may not change how that keeps access times.
-fn like(path: &str) -> MsFlags {
+pub(super) fn like(path: &str) -> MsFlags {
     let found = statvfs(path).map_or(FsFlags::ST_RELATIME, |found| found.flags());
     let mut flags = PLAIN | MsFlags::MS_NOEXEC;
     flags.set(MsFlags::MS_NOATIME, found.contains(FsFlags::ST_NOATIME));
@@ -52,7 +52,7 @@ fn like(path: &str) -> MsFlags {
     flags
 }
 
-fn bind(from: impl AsRef<Path>, at: impl AsRef<Path>) -> nix::Result<()> {
+pub(super) fn bind(from: impl AsRef<Path>, at: impl AsRef<Path>) -> nix::Result<()> {
     nix::mount::mount(
         Some(from.as_ref()),
         at.as_ref(),

@@ -127,9 +127,7 @@ impl Saver {
             .chars()
             .take(COMMAND_CHARACTERS_MAX)
             .collect();
-        self.add_commands(
-            matches!(spec.work, Work::Command | Work::Task | Work::Detach).then_some(command),
-        );
+        self.add_commands(matches!(spec.work, Work::Command | Work::Detach).then_some(command));
     }
 
     pub(crate) fn only_fetches(&self) -> bool {

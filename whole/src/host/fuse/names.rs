@@ -243,11 +243,6 @@ impl Server {
         }
         let (name, lasts) = self.without_alias(name);
         let (entry, files, thread) = (self.entry(reply), Arc::clone(&self.files), request.pid());
-        let directory = || lock(&files.state).replica.path(self.node(parent));
-        let temporary = files.actors.makes_temporary(thread, mode.mode, directory);
-        if temporary.is_none() {
-            files.actors.note(thread, || None);
-        }
         let place = self.place(parent, name);
         let is_lock = |place: &Place| lock(&files.state).replica.purpose(place, kind).is_some();
         if kind == Kind::Symlink && thread != RUNTIME && place.as_ref().is_ok_and(is_lock) {
@@ -258,12 +253,7 @@ impl Server {
         self.name(
             (thread, place, kind == Kind::File),
             move |replica, place| replica.create(place, (kind, mode), &target, clock::now()),
-            move |result| {
-                if let (Ok(stat), Some(session)) = (result, temporary) {
-                    files.actors.add_temporary(stat.node, session);
-                }
-                entry.answer(result.map(Some), lasts)
-            },
+            move |result| entry.answer(result.map(Some), lasts),
         );
     }
 
@@ -323,7 +313,6 @@ impl Server {
         reply: ReplyEntry,
     ) {
         let (id, entry) = (self.node(ino), self.entry(Made::Entry(reply)));
-        self.files.actors.note(request.pid(), || None);
         let to = (request.pid(), self.place(parent, name));
         self.before_naming(
             to,
@@ -351,13 +340,7 @@ impl Server {
             return reply.ok();
         }
         let place = self.place(parent, name);
-        let file = || {
-            lock(&self.files.state)
-                .replica
-                .find(self.node(parent), name.as_bytes())
-                .ok()?
-        };
-        self.change((request, file), reply, move |replica, now| {
+        self.change(request, reply, move |replica, now| {
             replica.remove(&place.clone()?, is_directory, now)
         });
     }
@@ -383,7 +366,6 @@ impl Server {
             self.place(from.0, from.1),
             (request.pid(), self.place(to.0, to.1)),
         );
-        self.files.actors.note(request.pid(), || None);
         self.before_naming(to, file, move |server, (thread, place)| {
             server.name(
                 (thread, place, flags == 0),

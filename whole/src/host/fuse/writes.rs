@@ -33,7 +33,7 @@ impl Server {
             offset: (!is_append).then_some(offset),
             bytes: data.len() as u64,
             is_of_mapping,
-            author: self.files.actors.note(thread, || Some(id)),
+            author: self.files.actors.author(thread),
         };
         if how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) {
             // The write is refused for the same reason.

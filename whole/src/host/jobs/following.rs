@@ -6,9 +6,11 @@ use std::sync::Arc;
 
 use replica::NodeId;
 
+use crate::host::calls;
 use crate::host::container::fetch;
 use crate::host::container::leader::Report;
 use crate::host::files::Costs;
+use crate::host::handlers::Handlers;
 use crate::host::services::Services;
 use crate::shared::job::{Channel, Exit, FILES_MAX, Inherited, Source, Spec, Work};
 use crate::shared::saved::Purpose;
@@ -19,7 +21,7 @@ use crate::shared::{clock, local};
 /// Gives a leader its job, and waits for the end. Returns that, and the files that the job was writing if it has been killed.
 /// Calls `executed` when the command of a detached job runs.
 pub(super) fn follow(
-    services: &Services,
+    (services, handlers): (&Services, &Arc<Handlers>),
     (job, leader): (JobId, &UnixStream),
     (mut spec, mut streams): (Spec, Vec<OwnedFd>),
     mut executed: impl FnMut(),
@@ -58,7 +60,14 @@ pub(super) fn follow(
     let mut incomplete = Vec::new();
     let exit = loop {
         match local::receive(leader) {
-            Ok((Report::Leads(session), _)) => services.files.actors.lead(job, session),
+            Ok((Report::Leads(session), mut listener)) => {
+                services.files.actors.lead(job, session);
+                let handlers = Arc::clone(handlers);
+                // Without a thread the listener is closed, and the job's calls fail.
+                let _ = (listener.pop()).map(|it| {
+                    calls::serve(it, &services.files.kernel, move |call| handlers.serve(call))
+                });
+            }
             Ok((Report::Executed, _)) => executed(),
             Ok((Report::Outlived, _)) => {
                 (services.detached.iter()).for_each(|job| job.note_outlived())

@@ -191,13 +191,6 @@ impl Mirror {
         list_along_while(self, path, |mount| mount.is_local);
     }
 
-    /// Holds a program that a job is about to execute. Its parent may remove it at any time.
-    pub(crate) fn hold_program(&mut self, path: &Path) {
-        if let Some(id) = list_along_while(self, path, |mount| mount.is_local) {
-            self.note_fresh(id);
-        }
-    }
-
     fn step(&mut self, at: NodeId, part: &OsStr) -> Option<Step> {
         let id = match Path::new(part).components().next()? {
             Component::CurDir => at,
