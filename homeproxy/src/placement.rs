@@ -79,7 +79,7 @@ fn new_slots(setup: &Setup, places: bool) -> Slots {
         places,
         has_tasks: setup.tasks.is_some(),
         spares_home: setup.spares_home,
-        is_locked: setup.kept == Kept::Locked,
+        is_locked: setup.kept == Kept::Locked && setup.tasks.is_none(),
         keeps_home: setup.kept == Kept::Home,
         node: (setup.node != HOME_NODE).then_some(node_id(setup.node)),
         returns: job_node::takes_back(setup),

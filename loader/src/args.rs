@@ -27,10 +27,9 @@ const TUNING: &str = "Tuning";
 const TESTING: &str = "Testing";
 
 /// The options that are about single processes, or that a container cannot obey.
-const NOT_FOR_CONTAINERS: [&str; 19] = [
+const NOT_FOR_CONTAINERS: [&str; 18] = [
     "best",
     "home",
-    "slurm",
     "lock",
     "processor",
     "no_write_behind",
@@ -49,7 +48,7 @@ const NOT_FOR_CONTAINERS: [&str; 19] = [
     "later_min",
 ];
 /// Further ones for a whole job, which has one host.
-const NOT_FOR_WHOLE: [&str; 3] = ["spare_home", "allowed", "timeline"];
+const NOT_FOR_WHOLE: [&str; 4] = ["slurm", "spare_home", "allowed", "timeline"];
 /// The same for tasks, whose job stays at home and chooses their hosts.
 const NOT_FOR_TASKS: [&str; 3] = ["whole", "on", "confine"];
 /// The same for a detached job, which has a container of its own and no mosexec at its end.

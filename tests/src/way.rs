@@ -43,9 +43,9 @@ pub enum Way {
     /// As [`Way::AmongMany`], and each host is killed soon after it has got guests.
     DyingOften,
     /// Under `--whole`, in a container on this machine that ends with it.
- Whole,
- /// Under `--tasks`, as a task: it is committed, or is dropped and runs again at home.
- Task,
+    Whole,
+    /// Under `--tasks`, as a task: it is committed, or is dropped and runs again at home.
+    Task,
 }
 
 /// What the name of a way promises, and the harness asserts.
@@ -86,7 +86,7 @@ impl Way {
             Way::AtHome => Some(&["--home"]),
             Way::Whole => Some(&["--whole", "--embedded=2", "--linger=0"]),
             Way::Task => Some(&["--tasks", "--spare-home", "--embedded=2", "--linger=0"]),
-Way::Elsewhere => Some(&["--embedded", "2", "--on", "2"]),
+            Way::Elsewhere => Some(&["--embedded", "2", "--on", "2"]),
             Way::Stepped if is_post_copy_possible() => {
                 Some(&["--embedded=3", "--on=2", STEPS, "--later-min=1"])
             }
@@ -186,7 +186,7 @@ Way::Elsewhere => Some(&["--embedded", "2", "--on", "2"]),
             line[at + 1] = interval;
         }
         line.push("--".into());
-line.extend((self == Way::Task).then(|| mosexec().with_file_name("as-task").into()));
+        line.extend((self == Way::Task).then(|| mosexec().with_file_name("as-task").into()));
         line.extend_from_slice(command);
         line
     }

@@ -206,18 +206,13 @@ fn a_library_crosses_once_for_all_processes_and_jobs() {
 
 /// The tree has more files than the home proxy may have open.
 #[test]
-fn a_walk_gets_attributes_ahead_and_sees_later_changes() {
+fn a_second_walk_of_a_tree_sees_later_changes() {
     let script = r#"set -e; for d in $(seq 100); do mkdir -p tree/$d; (cd tree/$d; seq 30 | xargs touch); done; sleep 1.1
         ulimit -n 2048
         walk='find tree -type f -printf "%p %s\n"'
-        mosexec --on n2 --lock --report sh -c "$walk > first; cat tree/*/7; echo a | tee tree/9?/9 > /dev/null; $walk > second" 2> report
-        eval "$walk" | cmp - second
-        sed -n 's/.*round trips: //p' report"#;
-    let round_trips: u32 = in_work(&Cluster::of(2, ""), script)
-        .trim()
-        .parse()
-        .expect("a count");
-    assert!(round_trips < 700, "{round_trips}");
+        mosexec --on n2 --lock sh -c "$walk > first; cat tree/*/7; echo a | tee tree/9?/9 > /dev/null; $walk > second"
+        eval "$walk" | cmp - second"#;
+    assert_eq!(in_work(&Cluster::of(2, ""), script), "");
 }
 
 /// A guest maps and unmaps ten times the limit, and keeps all descriptors open. Its host may hold the limit, the slack of two

@@ -38,21 +38,22 @@ macro_rules! in_way {
 }
 
 /// `needs_home` programs use what no call can forward, so that they go home; `sees_moves` programs can tell a move from none;
-/// `seen_traced` ones see at home that they are traced.
+/// `seen_traced` ones see at home that they are traced; `sees_task` ones see the `/proc` of a task, or that they are a child.
 macro_rules! guests {
     (
         anywhere: $($name:ident)*;
         needs_home: $($bound:ident)*;
         sees_moves: $($seeing:ident)*;
         seen_traced: $($traced:ident)*;
+        sees_task: $($shown:ident)*;
     ) => {
-        in_way!(home, AtHome: $($name)* $($bound)* $($seeing)*; $($traced)*);
-        in_way!(elsewhere, Elsewhere: $($name)* $($bound)* $($seeing)* $($traced)*;);
-        in_way!(task, Task: $($name)* $($bound)* $($seeing)*;);
-        in_way!(stepped, Stepped: $($name)* $($bound)*;);
-        in_way!(shuffled, Wandering: $($name)* $($bound)*; $($seeing)*);
-        in_way!(campaign_dying, Dying: $($name)*;);
-        const LISTED: &[&str] = &[$(stringify!($name),)* $(stringify!($bound),)* $(stringify!($seeing),)* $(stringify!($traced),)*];
+        in_way!(home, AtHome: $($name)* $($shown)* $($bound)* $($seeing)*; $($traced)*);
+        in_way!(elsewhere, Elsewhere: $($name)* $($shown)* $($bound)* $($seeing)* $($traced)*;);
+        in_way!(task, Task: $($name)* $($bound)* $($seeing)*; $($shown)*);
+        in_way!(stepped, Stepped: $($name)* $($shown)* $($bound)*;);
+        in_way!(shuffled, Wandering: $($name)* $($shown)* $($bound)*; $($seeing)*);
+        in_way!(campaign_dying, Dying: $($name)* $($shown)*;);
+        const LISTED: &[&str] = &[$(stringify!($name),)* $(stringify!($shown),)* $(stringify!($bound),)* $(stringify!($seeing),)* $(stringify!($traced),)*];
     };
 }
 
@@ -63,8 +64,8 @@ guests! {
         errors_number errors_order errors_partial errors_path errors_pointer exec_arguments exec_errors
         exec_keeps exec_scripts exec_ways families files_at files_basic files_big files_copy files_directory
         files_habits files_names files_rewritten files_seeks files_small files_special files_stat files_vectors files_xattr fork_memory fork_refused fresh_looks fork_tree
-        fork_wait futex_raw high_descriptors handler_registers hogs host_facts hostile idle_waits ids_sessions ignored_signals inherited inotify instructions ipc killed_forking leak_check locks locks_mapped many_children masked_rivals masked_wait memory_changes memory_flags memory_forks memory_lock_limits memory_locked memory_policy guard_pages
-        mmap_anonymous mmap_errors mmap_file mmap_large moving_target names_of_bytes orphans own_filter pipe_basic pipe_large pipe_splice proc_maps proc_self
+        fork_wait futex_raw high_descriptors handler_registers hogs host_facts hostile idle_waits ids_sessions ignored_signals inotify instructions ipc killed_forking leak_check locks locks_mapped many_children masked_rivals masked_wait memory_changes memory_flags memory_forks memory_lock_limits memory_locked memory_policy guard_pages
+        mmap_anonymous mmap_errors mmap_file mmap_large moving_target names_of_bytes orphans pipe_basic pipe_large pipe_splice proc_maps
         process_state prologue protection_keys registers restart_codes rlimits rows_attributes rows_data rows_devices rows_gone rows_host rows_ids rows_ioctl rows_ipc
         rows_keys rows_mounts rows_network rows_notify rows_paths rows_prctl rows_processes rows_sched rows_security rows_sizes rows_terminal settings signal_at_execve signal_child signal_default
         signal_ends_wait signal_leaderless signal_fault signal_fd signal_group
@@ -79,6 +80,8 @@ guests! {
         ahead_written clocks other_memory_rights poll_select rows_other_memory signal_timers;
     seen_traced:
         proc_live waitid_info;
+    sees_task:
+        inherited own_filter proc_self;
 }
 
 // The programs about files and what a process inherits. `docs/reference/whole.md` has the differences that the last ones meet.

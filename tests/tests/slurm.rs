@@ -264,6 +264,20 @@ fn a_job_uses_all_of_its_nodes() {
 }
 
 #[test]
+fn tasks_run_on_the_other_nodes() {
+    let Some(slurm) = Slurm::start() else { return };
+    let script = "echo 'for (1..5e6) {} open F, q(>>), q(log); print F 1' > program
+        mosexec --slurm --tasks --spare-home --report sh -c 'for n in 1 2 3; do perl program; done'; cat log";
+    let _ = slurm.submit(&["--wait"], script);
+    let said = fs::read_to_string(slurm.job_file("output")).expect("its output");
+    assert!(
+        said.contains("tasks on hosts   2,") && said.ends_with("111"),
+        "{said}"
+    );
+    slurm.await_nothing_left();
+}
+
+#[test]
 fn the_login_node_computes_nothing() {
     let Some(slurm) = Slurm::start() else { return };
     let said = slurm.run(

@@ -117,8 +117,6 @@ pub(crate) struct Request<'a> {
     pub(crate) here: NodeId,
     /// Nodes that cannot have it.
     pub(crate) barred: &'a [NodeId],
-    /// The host that probably has its inputs.
-    pub(crate) inputs: Option<NodeId>,
     /// The slots that the job's other processes hold.
     pub(crate) taken: &'a Counts,
     /// The other workers of its pool, also those that sleep.

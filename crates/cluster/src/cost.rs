@@ -141,10 +141,6 @@ pub(crate) fn estimate(id: NodeId, request: &Request<'_>, nodes: &Nodes) -> Opti
     let arrives = !is_here || !request.is_running();
     let factors = [
         (request.executable.is_some_and(is_cold), COLD),
-        (
-            !is_home && request.inputs.is_some_and(|host| host != id),
-            COLD,
-        ),
         (is_shared, SHARED),
         (arrives && !has_memory(id, request, nodes), THRASHING),
     ];

@@ -168,7 +168,6 @@ impl Step<'_> {
             threads: process.cores.max(1.0),
             here: self.here.node,
             barred: &[self.here.node],
-            inputs: None,
             taken: &plan.cores,
             pool: &Counts::default(),
         };

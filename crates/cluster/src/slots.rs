@@ -511,8 +511,9 @@ impl Slots {
     fn is_worker(&self, program: Program) -> bool {
         let computes = |run: Run| run.usage.computes() && run.usage.cpu >= STARTED_SECONDS;
         let Nodes { options, terms, .. } = &self.nodes;
-        let may_leave =
-            options.places && terms.may_move && !options.is_locked && !options.keeps_home;
+        let may_leave = options.places
+            && terms.may_move
+            && !(options.is_locked || options.has_tasks || options.keeps_home);
         may_leave && self.kinds.typical(program).is_some_and(computes)
     }
 

@@ -40,7 +40,7 @@ pub(crate) const WORKS_SECONDS: f64 = 0.01;
 pub const LEAVE_ABOVE: f64 = 0.05;
 /// Factor on the time where a process is. Loads and speeds are measured only roughly.
 pub(crate) const STAYS: f64 = 0.8;
-/// Factor for a host that lacks a program's files, or a task's inputs: copies cost home.
+/// Factor for a host that lacks a program's files: copies cost home.
 pub(crate) const COLD: f64 = 1.1;
 /// Factor for a node on which a process takes its core from others. They lose what it gains, and a pool waits for its slowest worker.
 pub(crate) const SHARED: f64 = 1.5;
@@ -77,8 +77,6 @@ pub(crate) const WORTH_FILLING: f64 = 0.05;
 pub(crate) const QUEUED_MAX: Duration = Duration::from_secs(2);
 /// Age at which a build gets its first host, ahead of any task. One that has nothing to do is over before.
 pub(crate) const FIRST_HOST_AFTER: Duration = Duration::from_millis(100);
-/// Time in which a host is prepared if its cache has the code.
-pub(crate) const WARM_WITHIN: Duration = Duration::from_secs(1);
 
 // Hosts.
 

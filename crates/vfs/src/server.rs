@@ -3,7 +3,6 @@
 mod contents;
 mod prefetch;
 mod revalidation;
-mod walk;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -124,7 +123,6 @@ pub struct Server<F> {
     last_id: DelegationId,
     prefetcher: prefetch::Prefetcher,
     predictors: HashMap<HostId, predictor::Predictor>,
-    walk: walk::Walk,
     revalidation: revalidation::Revalidation,
 }
 
@@ -160,7 +158,6 @@ impl<F: FileSystem> Server<F> {
             last_id: 0,
             prefetcher: prefetch::Prefetcher::default(),
             predictors: HashMap::default(),
-            walk: walk::Walk::default(),
             revalidation: revalidation::Revalidation::default(),
         }
     }

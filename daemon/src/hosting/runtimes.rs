@@ -108,9 +108,14 @@ fn launch(
         bail!("{why}");
     }
     let guests = &daemon.config.guests;
-    // The user of an ssh host can run any program there anyway.
+    // The user of an ssh host, or of a job of Slurm, can run any program there anyway.
     ensure!(
-        setup.whole.is_none() || guests.whole || matches!(daemon.purpose, Purpose::SshHost(_)),
+        setup.whole.is_none()
+            || guests.whole
+            || matches!(
+                daemon.purpose,
+                Purpose::SshHost(_) | Purpose::SlurmStep | Purpose::Slurm(_)
+            ),
         node::lacks::WHOLE_JOBS
     );
     let mut runtimes = lock(&daemon.runtimes);

@@ -161,7 +161,12 @@ impl Figures {
         let wasted = wasted.filter(|it| it.us() > self.elapsed_us / WASTE_PART_MIN);
         lines
             .into_iter()
-            .chain(self.tasks.as_ref().map_or(of_guests.into(), Tasks::lines))
+            .chain(self.tasks.iter().flat_map(Tasks::lines))
+            .chain(
+                of_guests
+                    .into_iter()
+                    .filter(|_| self.tasks.is_none() || moves > 0),
+            )
             .chain(returns.map(|(why, count)| ("came home", format!("{count}, since {why}"))))
             .chain(wasted.map(|waste| ("idle cores", waste_in_words(waste))))
             .chain(advice(self).map(|text| ("would help most", text)))

@@ -391,7 +391,7 @@ impl Sampler {
             return;
         };
         if self.samples_all && self.slots.needs_details(pid, &usage) {
-            usage.traffic = match self.has_tasks {
+            usage.traffic = match self.has_tasks && !self.slots.may_be_guest(pid) {
                 true => io_calls::of_task(pid),
                 false => io_calls::at_home(pid),
             };

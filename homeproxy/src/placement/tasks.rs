@@ -1,7 +1,6 @@
-//! `--tasks`: a program that gets a slot on a host runs there as a whole job. Its process executes mosexec instead, and
+//! `--tasks`: a program that gets a slot on a host runs there as a transaction. Its process executes mosexec instead, and
 //! so keeps its pid, its descriptors and its parent.
 
-mod inputs;
 mod keepers;
 mod obstacles;
 
@@ -15,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cluster::choice::Birth;
-use cluster::explanation::Decision;
+use cluster::explanation::{Decision, Why};
 use cluster::learned::Usage;
 use cluster::link::Traffic;
 use cluster::load::NodeId;
@@ -33,7 +32,6 @@ use crate::job::Job;
 use crate::process::new_program::NewProgram;
 use crate::process::parts::Parts;
 use crate::tracer::{Core, Program, Start};
-use inputs::Inputs;
 use keepers::Keepers;
 use obstacles::Surroundings;
 
@@ -41,7 +39,6 @@ use obstacles::Surroundings;
 pub(super) struct Tasks {
     keepers: Keepers,
     surroundings: Surroundings,
-    inputs: Inputs,
     /// The directories in which the job builds programs.
     own_directories: Vec<PathBuf>,
     /// The hosts whose processors lack features of home's.
@@ -66,7 +63,6 @@ impl Tasks {
         Some(Tasks {
             keepers: Keepers::new(job, options, directory),
             surroundings: Surroundings::of(command),
-            inputs: Inputs::default(),
             own_directories: own.filter(|it| it.parent().is_some()).collect(),
             lesser: Vec::new(),
             warming: HashMap::new(),
@@ -210,7 +206,7 @@ fn for_mosexec(task: Task, file: &[u8], call: Invocation) -> Invocation {
 impl Placement {
     /// Whether a `decision` makes a program a task.
     pub(super) fn is_task(&self, decision: &Decision) -> bool {
-        self.tasks.is_some() && decision.node != HOME
+        self.tasks.is_some() && decision.node != HOME && decision.why != Why::Inherited
     }
 
     pub(super) fn stands_for_task(&self, pid: i32) -> bool {
@@ -240,14 +236,12 @@ impl Placement {
         } else {
             Vec::new()
         };
-        let inputs = tasks.inputs.host_of(&new.arguments);
         if has_returned {
             self.sampler.report(|slots, _| slots.withdraw(pid));
         }
         let decision = self.sampler.executed(pid, new, birth, Some(known_as));
         self.sampler.report(|slots, _| {
             slots.restrain(pid, None, unfit);
-            slots.locate_inputs(pid, inputs);
         });
         if let Some(why) = obstacles::of_kind(new) {
             self.sampler.report(|slots, _| slots.keep_at_home(pid));
@@ -280,6 +274,11 @@ impl Placement {
     /// Starts a program on the host of its slot. If it cannot run there, it waits for a slot at home.
     pub(super) fn start_task(&mut self, core: &mut Core, program: Program, decision: &Decision) {
         let (pid, node) = (program.pid(), number(decision.node));
+        // A guest may have executed it.
+        let program = match program.deputy() {
+            Some(_) => core.keep_waiting(program),
+            None => program,
+        };
         let checked = self.check_task(&program, node);
         let (container, file, mut call) = match checked {
             Ok(checked) => checked,
@@ -323,7 +322,6 @@ impl Placement {
         if let Some(tasks) = self.tasks.as_mut().filter(|_| stands.is_ok()) {
             tasks.away.insert(pid, node);
             tasks.executables.extend(executable.map(|file| (pid, file)));
-            tasks.inputs.note(&program.new.arguments, decision.node);
             self.helpers.insert(pid);
         }
         let told = told.filter(|_| stands.is_err());

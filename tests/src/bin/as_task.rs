@@ -13,7 +13,10 @@ const CHILD: &str = "--child";
 const VARIABLE: &str = "AS_TASK";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let (own, words) = (std::process::id().cast_signed(), std::env::args_os().skip(1));
+    let (own, words) = (
+        std::process::id().cast_signed(),
+        std::env::args_os().skip(1),
+    );
     let words = Vec::from_iter(words);
     sys::inherited::restore();
     if words == [CHILD] {
@@ -25,7 +28,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let others = std::env::vars_os().filter(|(name, _)| name != VARIABLE);
         let others = others.map(|(name, value)| text([name, value].join("=".as_ref())));
         sys::exec::set_environment(others.collect::<Result<_, _>>()?);
-        let command = command.into_iter().map(text).collect::<Result<Vec<_>, _>>()?;
+        let command = command
+            .into_iter()
+            .map(text)
+            .collect::<Result<Vec<_>, _>>()?;
         return match command.is_empty() {
             true => Ok(()),
             false => Err(sys::exec::replace(&command).into()),
@@ -33,7 +39,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     let run = |words: &[OsString]| {
         let mut child = Command::new(std::env::current_exe()?);
-        child.arg(CHILD).env(VARIABLE, serde_json::to_string(words)?).status()
+        child
+            .arg(CHILD)
+            .env(VARIABLE, serde_json::to_string(words)?)
+            .status()
     };
     let status = run(&[]).and_then(|_| run(&words))?;
     if let Some(signal) = status.signal() {

@@ -61,10 +61,10 @@ fn signals_reach_a_task_which_is_committed_before_its_parent_sees_the_end() {
 #[test]
 fn nothing_of_a_task_is_visible_before_its_end_or_after_sigkill() {
     let said = printed(
-        r#"mkdir w; job 'cd w; export X="os.fsync(open(\"made\", \"w\")); print(where, flush=True); pause()"
-            ../task > out & await "pgrep -x paused > /dev/null"; kill -9 $!; wait; echo $(ls -A) $(< out)
+        r#"mkdir w; job 'export X="os.fsync(open(\"w/made\", \"w\")); print(where, flush=True); pause()"
+            ./task > w/out & await "pgrep -x paused > /dev/null"; kill -9 $!; wait; echo $(ls -A w) $(< w/out)
             await "! pgrep -x paused > /dev/null"
-            ../task > out & meanwhile "echo \$(ls -A) \$(< out)"; echo $(ls -A) $(< out)' 2> /dev/null"#,
+            ./task > w/out & meanwhile "echo \$(ls -A w) \$(< w/out)"; echo $(ls -A w) $(< w/out)' 2> /dev/null"#,
     );
     assert_eq!(said, "out\nout\nmade out there\n");
 }
@@ -79,17 +79,29 @@ fn a_task_starts_again_if_home_has_changed_what_it_depends_on() {
         ("open('new', 'a')", "touch new", "home"),
         ("os.stat('link/file')", "ln -sfn other link", "home"),
         ("os.listdir('dir')", "touch dir/new", "there"),
-        ("open('dir/own', 'a'); os.listdir('dir')", "touch dir/new", "home"),
-        ("import fcntl; fcntl.flock(open('old'), 2)", "exec 5< old; flock -s 5", "home"),
-        ("import fcntl; fcntl.flock(open('old'), 1)", "exec 5< old; flock -s 5", "there"),
+        (
+            "open('dir/own', 'a'); os.listdir('dir')",
+            "touch dir/new",
+            "home",
+        ),
+        (
+            "import fcntl; where == 'home' or fcntl.flock(open('old'), 2)",
+            "exec 5< old; flock -s 5",
+            "home",
+        ),
+        (
+            "import fcntl; fcntl.flock(open('old'), 1)",
+            "exec 5< old; flock -s 5",
+            "there",
+        ),
         ("open('old', 'r+')", "exec 5>> old", "home"),
         ("os.read(4, 1)", "read -n 1 <&4", "home"),
     ];
     for (does, change, place) in cases {
         let said = printed(&format!(
             r#"mkdir dir other; touch {{dir,other}}/file; ln -s dir link; echo old > old
-            export X="{does}; os.environ.get('P') and (pause(), print(where))"
-            X= Y=$X job 'exec 4< old; P=1 X=$Y ./task & meanwhile "{change}"'"#
+            export Y="{does}; pause(); print(where)"
+            job 'exec 4< old; X=$Y ./task & meanwhile "{change}"'"#
         ));
         assert_eq!(said.trim(), place, "{does}, and at home {change}");
     }
@@ -100,12 +112,21 @@ fn a_task_that_does_more_than_compute_on_files_is_dropped_and_the_report_says_wh
     let cases = [
         ("os.kill(os.getppid(), 0)", "calls kill(2)"),
         ("import socket; socket.socket()", "calls socket(2)"),
-        ("import ctypes; ctypes.CDLL(None).syscall(999)", "unknown system call 999"),
+        (
+            "import ctypes; ctypes.CDLL(None).syscall(999)",
+            "unknown system call 999",
+        ),
         ("open(f'/proc/{os.getppid()}/stat')", "it uses /proc/"),
         ("time.sleep(99 * (where == 'there'))", "it waits"),
-        ("subprocess.Popen(['sleep', '99' if where == 'there' else '0'])", "leaves a process behind"),
+        (
+            "subprocess.Popen(['sleep', '99' if where == 'there' else '0'])",
+            "leaves a process behind",
+        ),
         ("assert input() == 'line'", "reads a pipe"),
-        ("import fcntl; fcntl.flock(1, 2)", "a file that it has inherited"),
+        (
+            "import fcntl; fcntl.flock(1, 2)",
+            "a file that it has inherited",
+        ),
         ("os.stat('out')", "its output file by a path"),
         ("os.rename('dir', 'new')", "calls rename(2)"),
         ("os.open('fifo', os.O_RDWR)", "it opens /"),
@@ -119,6 +140,29 @@ fn a_task_that_does_more_than_compute_on_files_is_dropped_and_the_report_says_wh
         assert_eq!(said.stdout, "home", "{does}: {said:?}");
         assert!(said.stderr.lines().any(is_named), "{does}: {said:?}");
     }
+}
+
+#[test]
+fn history_spares_the_next_job_a_drop() {
+    let said = printed(
+        r#"echo 'import socket; socket.socket()' > own; export X=$(< own)
+        for n in 1 2; do OPTIONS=-v job './task; ./task' 2>&1 | grep -c 'dropped on'; done; :"#,
+    );
+    assert_eq!(said, "1\n0\n");
+}
+
+#[test]
+fn a_long_program_that_cannot_be_a_task_becomes_a_guest_whose_programs_are_tasks() {
+    let said = printed(
+        r#"cp task other; cat > own <<'END'
+import socket; socket.socket()
+while not os.path.exists("moved"): sum(range(10**6))
+for _ in range(2): subprocess.run("./other", env={"X": "print(where)"})
+END
+        { await 'mosps -o host,command | grep -q "^2 .*python.*task"'; touch moved; } &
+        job 'X=$(< own) ./task; echo $?' | tail -n 2"#,
+    );
+    assert_eq!(said, "there\n0\n");
 }
 
 #[test]
@@ -229,7 +273,10 @@ fn programs_that_could_not_work_stay_at_home_and_the_report_says_why() {
             "python3 with 'os.set_inheritable(os.memfd_create(\"m\"), True)'",
             "descriptor 3 cannot cross: /memfd:m",
         ),
-        ("python3 with 'import fcntl; os.dup2(os.open(\"line\", 0), 9); fcntl.lockf(9, 1); os.execl(\"./task\", \"./task\")'", "record lock"),
+        (
+            "python3 with 'import fcntl; os.set_inheritable(os.open(\"line\", 0), True); fcntl.lockf(3, 1); os.execl(\"./task\", \"./task\")'",
+            "record lock",
+        ),
     ];
     for (line, why) in cases {
         let said = run(&format!(

@@ -90,7 +90,6 @@ fn decide(change: impl FnOnce(&mut Case)) -> (NodeId, Why) {
         threads,
         here,
         barred: &case.barred,
-        inputs: None,
         taken: none,
         pool: none,
     };

@@ -164,6 +164,12 @@ impl Kinds {
         is_barred
     }
 
+    /// Whether `program`, or the program of which it is a fork, has been dropped too often.
+    pub(super) fn is_barred(&self, program: Program) -> bool {
+        let is_barred = |it| self.programs.get(&it).is_some_and(|kind| kind.barred > 0);
+        is_barred(program) || is_barred(program.forked())
+    }
+
     pub(super) fn is_kept(&self, program: Program) -> bool {
         self.programs.get(&program).is_some_and(|kind| kind.is_kept)
     }

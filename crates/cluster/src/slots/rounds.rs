@@ -143,7 +143,6 @@ impl Slots {
             threads: process.threads(),
             here: process.place(),
             barred: &process.unfit,
-            inputs: None,
             taken: &taken,
             pool: &Counts::default(),
         };
@@ -163,7 +162,7 @@ impl Slots {
             matches!(
                 self.expect(process),
                 Expected::Helper | Expected::MakesCalls(_)
-            )
+            ) && !self.is_long_and_barred(process)
         };
         match () {
             () if process.drives() => Nature::Driver,
@@ -201,8 +200,9 @@ impl Slots {
     }
 
     pub(super) fn running(&self, process: &Process, has_slot: bool, now: Duration) -> Running {
+        let is_locked = self.nodes.options.has_tasks && !self.is_long_and_barred(process);
         Running {
-            obstacle: process.obstacle,
+            obstacle: process.obstacle.or(is_locked.then_some(Why::Locked)),
             has_slot,
             has_just_come: process.came.is_some_and(|came| now < came + PAUSE_MIN),
             backs_off: now < process.backoff.until,
@@ -263,7 +263,6 @@ impl Slots {
                 threads,
                 here,
                 barred: &[&process.unfit[..], barred].concat(),
-                inputs: None,
                 taken: &taken,
                 pool: &workers,
             };

@@ -66,7 +66,6 @@ impl Slots {
             threads: 1.0,
             here: self.nodes.home,
             barred: &[],
-            inputs: None,
             taken: &Counts::default(),
             pool: &Counts::default(),
         };
@@ -225,7 +224,6 @@ impl Slots {
             threads: 1.0,
             here: self.nodes.home,
             barred: &[],
-            inputs: None,
             taken,
             pool,
         }
@@ -305,7 +303,6 @@ impl Slots {
         let executable = self.processes[&pid].program.executable();
         if self.takes_home_meanwhile(&pass.held)
             && !self.prepare(decision.node, executable, now, steps)
-            && !self.is_worth_awaiting(&decision, executable, now)
         {
             (decision.node, decision.why) = (self.nodes.home, Why::HomeIdle);
         }
@@ -365,7 +362,6 @@ impl Slots {
         let request = Request {
             executable: Some(program.executable()),
             barred,
-            inputs: self.processes[&pid].task.inputs,
             ..self.request(Nature::Computes, usage, &pass.taken, pool)
         };
         let decision = choice::choose(&request, &self.nodes, now);

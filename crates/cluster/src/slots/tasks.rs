@@ -8,27 +8,26 @@ use std::time::Duration;
 use super::kinds::DROPS_MAX;
 use super::process::{Process, State};
 use super::{Pid, Slots, Step};
-use crate::explanation::Decision;
 use crate::learned::{Run, Usage};
 use crate::load::NodeId;
 use crate::nodes::Counts;
-use crate::program::{Executable, Program};
+use crate::program::Program;
 use crate::tuning::{
     DOUBTED_SECONDS, FIRST_HOST_AFTER, HELPER_SECONDS, LONG_TASK, QUEUED_MAX, STARTED_SECONDS,
-    WARM_WITHIN, WORTH_FILLING,
+    WORTH_FILLING,
 };
 
 /// The units of one compiler differ by a factor of a hundred, but few of them take longer than this.
 const PATIENCE_MIN: Duration = Duration::from_secs(60);
 const PATIENCE_FACTOR: f64 = 10.0;
+/// A guest ends with its host, unlike a task. So only a long program becomes one.
+const GUEST_SECONDS: f64 = 1.0;
 
 /// A process as a possible task.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Candidate {
     /// Whether this run has to stay at home.
     pub(super) is_bound: bool,
-    /// The host that probably has its inputs.
-    pub(super) inputs: Option<NodeId>,
     /// Whether it has started at home as a short program, and may yet turn out to be a long one.
     pub(super) is_doubted: bool,
     /// Since when it has lacked nothing but a core.
@@ -67,11 +66,6 @@ impl Slots {
         (self.processes.entry(pid)).and_modify(|process| process.task.is_bound = true);
     }
 
-    /// That program probably finds its inputs on this `host`.
-    pub fn locate_inputs(&mut self, pid: Pid, host: Option<NodeId>) {
-        (self.processes.entry(pid)).and_modify(|process| process.task.inputs = host);
-    }
-
     /// The task of process `pid` has been committed.
     pub fn commit(&mut self, pid: Pid) {
         (self.processes.get(&pid)).map(|process| self.kinds.weigh_drop(process.program, -1));
@@ -94,6 +88,17 @@ impl Slots {
         let more =
             Duration::try_from_secs_f64(usual.map_or(0.0, |it| it.usage.cpu * PATIENCE_FACTOR));
         PATIENCE_MIN.saturating_add(more.unwrap_or_default())
+    }
+
+    /// Whether process `pid` may move although the job has tasks: it cannot be one, and has computed for long.
+    pub fn may_be_guest(&self, pid: Pid) -> bool {
+        self.processes
+            .get(&pid)
+            .is_some_and(|it| self.is_long_and_barred(it))
+    }
+
+    pub(super) fn is_long_and_barred(&self, process: &Process) -> bool {
+        process.work >= GUEST_SECONDS && self.kinds.is_barred(process.program)
     }
 
     /// The task of process `pid` is about to start again at home. Nothing is learned from the attempt.
@@ -123,19 +128,6 @@ impl Slots {
     pub(super) fn takes_home_meanwhile(&self, held: &Counts) -> bool {
         let (options, home) = (self.nodes.options, self.nodes.home);
         options.has_tasks && !options.spares_home && held.on(home) < self.nodes.cores(home)
-    }
-
-    /// Whether the host of a `decision` may have `executable` in its cache, and is so much faster than an idle home
-    /// that the wait for it has not used up the gain.
-    pub(super) fn is_worth_awaiting(
-        &self,
-        decision: &Decision,
-        executable: Executable,
-        now: Duration,
-    ) -> bool {
-        let since = self.nodes.sending_since(decision.node, executable);
-        let waited = since.map(|since| now.saturating_sub(since));
-        waited.is_some_and(|it| it < WARM_WITHIN && it.as_secs_f64() < decision.figures.saved)
     }
 
     /// Records whether process `pid` lacks nothing but a core of `node`. Returns whether it has waited for a core for

@@ -144,7 +144,6 @@ impl Slots {
                 .sum(),
             here,
             barred: &Vec::from_iter(processes().flat_map(|it| it.unfit.iter().copied())),
-            inputs: None,
             taken: &taken,
             pool: &Counts::default(),
         };

@@ -91,11 +91,6 @@ impl<F: FileSystem> Server<F> {
         let kind = id.and_then(|id| self.inode(id)).map(|inode| &inode.kind);
         let is_opened = want.need == Need::Open && kind.is_some();
         let is_directory = matches!(kind, Some(Kind::Directory(_)));
-        if let Some(at) = &found
-            && self.follow_walk(host, at, is_opened && !is_directory)
-        {
-            return;
-        }
         let (at, prefetcher) = (found.as_ref().unwrap_or(&want.path), &mut self.prefetcher);
         let parent = path::split(at).map_or(&[][..], |(parent, _)| parent);
         let learn = |learned: &mut HashSet<Vec<u8>>, new: &[u8]| {

@@ -14,7 +14,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::PathBuf;
 
 use anyhow::Context;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -139,7 +139,7 @@ fn supervise(
     nix::sys::prctl::set_child_subreaper(true).map_err(io::Error::from)?;
     nix::unistd::setsid().map_err(io::Error::from)?;
     limits::raise(0, limits::RLIMIT_NOFILE, limits::UNLIMITED)?;
-    let directory = Path::new(&spec.directory);
+    let directory = &PathBuf::from(&spec.directory);
     view.find(0, directory, true)?;
     std::env::set_current_dir(directory)?;
     view.execute(0, &directory.join(&terms.file))?;
@@ -148,7 +148,10 @@ fn supervise(
     let (mut console, kills) = (Console::new(console)?, kills_for_memory());
     let listener = launch(spec, terms, files)
         .map_err(|error| Dropped::by_chance(format!("it could not start: {error:#}")))?;
-    let (mut judge, mut pace) = (Judge::new(terms, view), Pace::new(terms.patience));
+    let (mut judge, mut pace) = (
+        Judge::new(terms, view, directory),
+        Pace::new(terms.patience),
+    );
     let (mut status, mut sent) = (None, 0);
     let status = 'running: loop {
         let own = [listener.as_fd(), children.as_fd(), console.events().0];
@@ -161,12 +164,8 @@ fn supervise(
         if files[3..].iter().any(is_ready) {
             descriptors.drain()?;
         }
-        if calls && let Ok(call) = listener.receive() {
-            // Either fails if the thread has been killed.
-            let _ = match judge.judge(&call, &descriptors)? {
-                Some(result) => listener.answer(call.id, result),
-                None => listener.proceed(call.id),
-            };
+        if calls {
+            judge.serve(&listener, &descriptors)?;
         }
         if orders {
             let all = console

@@ -1,7 +1,7 @@
 //! Programs that leave with their children.
 
 use super::*;
-use crate::tuning::{LONG_TASK, QUEUED_MAX, WARM_WITHIN};
+use crate::tuning::{LONG_TASK, QUEUED_MAX};
 
 const HOST: NodeId = NodeId(1);
 
@@ -85,16 +85,6 @@ fn a_bound_run_stays_and_the_next_leaves() {
     assert_eq!(job.steps(), [Done::Start(21, Start::Slot(HOST))]);
 }
 
-#[test]
-fn of_equal_hosts_a_task_takes_the_one_with_its_inputs() {
-    for host in [NodeId(1), NodeId(2)] {
-        let mut job = after_shell_with(3, &["cc"], true);
-        job.0.locate_inputs(20, Some(host));
-        assert_eq!(job.steps_at(NOW * 2), [Done::Prepare(host)]);
-        assert_eq!(job.steps(), [Done::Start(20, Start::Slot(host))]);
-    }
-}
-
 /// Returns a job with an idle home and a cold host of this `speed`, whose process 20 will compute for `cpu` seconds.
 fn beside_host_of(speed: f32, cpu: f64) -> Job {
     let mut job = job(2);
@@ -116,15 +106,9 @@ fn starts(job: &mut Job, now: Duration) -> Vec<Done> {
 }
 
 #[test]
-fn an_idle_home_waits_for_a_faster_host_only_while_that_may_be_warm_and_would_gain() {
+fn an_idle_home_never_waits_for_a_cold_host() {
     let at_home = [Done::Start(20, Start::Slot(HOME))];
-    assert_eq!(starts(&mut beside_host_of(1.0, 60.0), NOW), at_home);
-    for (cpu, longest) in [(60.0, WARM_WITHIN), (0.4, WARM_WITHIN / 3)] {
-        let mut job = beside_host_of(4.0, cpu);
-        assert_eq!(starts(&mut job, NOW), []);
-        assert_eq!(starts(&mut job, NOW + longest / 2), []);
-        assert_eq!(starts(&mut job, NOW + longest), at_home);
-    }
+    assert_eq!(starts(&mut beside_host_of(4.0, 60.0), NOW), at_home);
 }
 
 #[test]

@@ -11,8 +11,9 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{self, Pid};
 use node::api::task::Dropped;
 use replica::Kind;
-use sys::seccomp::Notification;
+use sys::process::Ids;
 use sys::seccomp::watch::{self, Action, When};
+use sys::seccomp::{Listener, Notification};
 
 use super::held::Descriptors;
 use super::view::{Found, View, is_of_task};
@@ -20,15 +21,15 @@ use crate::shared::transaction::{Access, Terms};
 
 /// The calls that reach nothing but the task's own processes and descriptors, or tell of the host's processor and clock.
 const FREE: &str = "read write futex mmap munmap mprotect close fstat lseek brk madvise pread64 pwrite64 readv writev
-    preadv pwritev preadv2 pwritev2 close_range mremap msync mincore mlock mlock2 munlock mlockall munlockall
-    rt_sigaction rt_sigprocmask rt_sigreturn rt_sigpending rt_sigtimedwait rt_sigsuspend sigaltstack restart_syscall
+    preadv pwritev preadv2 pwritev2 close_range mremap msync mincore
+    rt_sigprocmask rt_sigreturn rt_sigpending rt_sigtimedwait rt_sigsuspend sigaltstack restart_syscall
     pipe pipe2 dup dup2 dup3 select pselect6 poll ppoll epoll_create epoll_create1 epoll_ctl epoll_wait epoll_pwait
     epoll_pwait2 eventfd eventfd2 signalfd signalfd4 memfd_create sendfile splice tee copy_file_range ftruncate
-    fallocate fadvise64 readahead fstatfs fgetxattr flistxattr getcwd fchdir umask socketpair listen accept accept4
+    fallocate fadvise64 readahead fstatfs fgetxattr flistxattr getcwd umask socketpair listen accept accept4
     sendto recvfrom sendmsg recvmsg sendmmsg recvmmsg shutdown getsockname getpeername getsockopt setsockopt
     pause nanosleep clock_nanosleep clock_gettime clock_getres gettimeofday time times alarm getitimer setitimer
     timer_create timer_settime timer_gettime timer_getoverrun timer_delete timerfd_create timerfd_settime
-    timerfd_gettime fork vfork exit exit_group wait4 waitid getpid gettid getppid getuid geteuid getgid getegid
+    timerfd_gettime fork vfork exit wait4 waitid getpid gettid getppid getuid geteuid getgid getegid
     getresuid getresgid getgroups capget getrlimit getrusage arch_prctl set_tid_address set_robust_list rseq
     futex_waitv membarrier getrandom uname sysinfo getcpu sched_yield sched_getaffinity sched_getparam
     sched_getscheduler sched_get_priority_max sched_get_priority_min get_mempolicy set_mempolicy mbind
@@ -85,6 +86,7 @@ pub(super) fn trap() -> io::Result<OwnedFd> {
         of(libc::SYS_statx, 2, by_descriptor),
     ]
     .into_iter()
+    .chain([(libc::SYS_clone, When::Masked([(0, LEAVING as u32, 0); 2]))])
     .chain(OF_FCNTL.map(|command| of(libc::SYS_fcntl, 1, command as u32)))
     .chain(OF_IOCTL.map(|command| of(libc::SYS_ioctl, 1, command as u32)))
     .chain(OF_PRCTL.map(|command| of(libc::SYS_prctl, 0, command as u32)))
@@ -100,10 +102,17 @@ pub(super) struct Judge<'a> {
     pub(super) is_synced: bool,
     /// Until then the calls are Homenode's.
     has_executed: bool,
+    /// The id of the last call that has got its answer. The kernel counts them, also those that a signal takes away.
+    answered: Option<u64>,
+    /// Whether such a call may fail with `EINTR`, which it would not at home.
+    fails_interrupted: bool,
+    /// The working directory of all its processes, until one leaves that.
+    directory: Option<&'a Path>,
+    ids: Ids,
 }
 
-/// A call whose thread waits.
-struct Call<'a>(&'a Notification);
+/// A call whose thread waits, and its working directory if that is known.
+struct Call<'a>(&'a Notification, Option<&'a Path>);
 
 impl Call<'_> {
     fn int(&self, index: usize) -> i32 {
@@ -134,6 +143,7 @@ impl Call<'_> {
         let link = match start.filter(|index| self.int(*index) != libc::AT_FDCWD) {
             _ if path.is_absolute() => return path,
             Some(index) => self.link(index),
+            None if let Some(directory) = self.1 => return directory.join(path),
             None => format!("/proc/{}/cwd", self.0.tid),
         };
         let is_named = |it: &PathBuf| {
@@ -189,28 +199,52 @@ enum Use {
 }
 
 impl<'a> Judge<'a> {
-    pub(super) fn new(terms: &'a Terms, view: View) -> Judge<'a> {
+    pub(super) fn new(terms: &'a Terms, view: View, directory: &'a Path) -> Judge<'a> {
         Judge {
             terms,
             view,
             is_synced: false,
             has_executed: false,
+            answered: None,
+            fails_interrupted: false,
+            directory: Some(directory),
+            ids: sys::process::ids(),
         }
     }
 
+    /// Answers the next call of a `listener`.
+    pub(super) fn serve(&mut self, listener: &Listener, held: &Descriptors) -> Result<(), Dropped> {
+        let Ok(call) = listener.receive() else {
+            return Ok(());
+        };
+        if self.fails_interrupted
+            && self
+                .answered
+                .is_some_and(|id| id.wrapping_add(1) != call.id)
+        {
+            return Err(Dropped::by_chance(
+                "a signal has interrupted one of its calls",
+            ));
+        }
+        let answered = match self.judge(&call, held)? {
+            Some(result) => listener.answer(call.id, result),
+            None => listener.proceed(call.id),
+        };
+        self.answered = answered.map_or(self.answered, |()| Some(call.id));
+        Ok(())
+    }
+
     /// Returns the result of a call. `None`: the kernel makes it.
-    pub(super) fn judge(
-        &mut self,
-        call: &Notification,
-        held: &Descriptors,
-    ) -> Result<Option<i64>, Dropped> {
+    fn judge(&mut self, call: &Notification, held: &Descriptors) -> Result<Option<i64>, Dropped> {
         use libc::*;
-        let (nr, call) = (i64::from(call.nr), Call(call));
+        let (nr, call) = (i64::from(call.nr), Call(call, self.directory));
+        self.directory
+            .take_if(|_| nr == SYS_chdir || nr == SYS_fchdir);
         if !self.has_executed {
             self.has_executed = nr == SYS_execve;
             return Ok(None);
         }
-        let ids = sys::process::ids();
+        let ids = self.ids;
         let is_own = |id: u32, index| [-1, id.cast_signed()].contains(&call.int(index));
         let is_owner = |index| is_own(ids.uid, index) && is_own(ids.gid, index + 1);
         let (path, follows, what) = match nr {
@@ -361,7 +395,7 @@ impl<'a> Judge<'a> {
 
     fn judge_other(&mut self, call: &Call<'_>, held: &Descriptors) -> Result<Option<i64>, Dropped> {
         use libc::*;
-        let (nr, first, ids) = (i64::from(call.0.nr), call.int(0), sys::process::ids());
+        let (nr, first, ids) = (i64::from(call.0.nr), call.int(0), self.ids);
         let are_own = |id: u32, count| {
             (0..count).all(|index| [-1, id.cast_signed()].contains(&call.int(index)))
         };
@@ -431,7 +465,6 @@ impl<'a> Judge<'a> {
             SYS_socket => {
                 first == AF_UNIX && [SOCK_STREAM, SOCK_SEQPACKET].contains(&(call.int(1) & 0xf))
             }
-            SYS_clone => call.0.args[0] & LEAVING == 0,
             SYS_clone3 => u64::from_ne_bytes(call.bytes(0)) & LEAVING == 0,
             SYS_kill if first < -1 => is_of_task(-first),
             SYS_kill if first == 0 => unistd::getpgid(Some(subject)) != Ok(unistd::getpid()),
@@ -441,7 +474,17 @@ impl<'a> Judge<'a> {
             | SYS_rt_sigqueueinfo
             | SYS_rt_tgsigqueueinfo
             | SYS_pidfd_open => is_of_task(first),
-            SYS_pidfd_send_signal | SYS_setrlimit => true,
+            SYS_pidfd_send_signal | SYS_setrlimit | SYS_fchdir | SYS_exit_group => true,
+            SYS_rt_sigaction => {
+                let action = call.bytes::<16>(1);
+                let [handler, flags] =
+                    [0, 1].map(|index| u64::from_ne_bytes(action.as_chunks().0[index]));
+                let is_of_fault =
+                    [SIGSEGV, SIGBUS, SIGILL, SIGFPE, SIGTRAP, SIGABRT].contains(&first);
+                self.fails_interrupted |=
+                    handler > SIG_IGN as u64 && flags & SA_RESTART as u64 == 0 && !is_of_fault;
+                true
+            }
             SYS_prlimit64 | SYS_sched_setaffinity => first == 0 || is_of_task(first),
             SYS_getpriority | SYS_setpriority => {
                 first == PRIO_PROCESS as i32 && (call.int(1) == 0 || is_of_task(call.int(1)))
