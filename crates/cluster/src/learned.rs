@@ -159,8 +159,12 @@ pub struct Entry {
     #[serde(default)]
     children: f64,
     /// For how many more jobs it stays at home, because it has been dropped as a task.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) barred: u8,
+}
+
+fn is_zero(count: &u8) -> bool {
+    *count == 0
 }
 
 impl Entry {

@@ -35,6 +35,9 @@ use crate::tracer::{Core, Program, Start};
 use keepers::Keepers;
 use obstacles::Surroundings;
 
+/// Most hosts on which a late task looks for an idle core.
+const OTHERS_MAX: usize = 16;
+
 /// The state of `--tasks`.
 pub(super) struct Tasks {
     keepers: Keepers,
@@ -43,6 +46,8 @@ pub(super) struct Tasks {
     own_directories: Vec<PathBuf>,
     /// The hosts whose processors lack features of home's.
     lesser: Vec<NodeId>,
+    /// The cores of the other hosts.
+    cores: Vec<(u32, u32)>,
     /// The nodes that have fetched code since their last task has ended, and how many executables they still fetch.
     warming: HashMap<u32, u32>,
     /// The node of each process that stands for a task.
@@ -65,6 +70,7 @@ impl Tasks {
             surroundings: Surroundings::of(command),
             own_directories: own.filter(|it| it.parent().is_some()).collect(),
             lesser: Vec::new(),
+            cores: Vec::new(),
             warming: HashMap::new(),
             away: HashMap::new(),
             executables: HashMap::new(),
@@ -81,6 +87,19 @@ impl Tasks {
         let lesser =
             loads().filter(|load| own.unwrap_or_default().missing_in(load.features).0 != 0);
         self.lesser = lesser.map(|load| load.node).collect();
+        let equals = loads().filter(|load| !self.lesser.contains(&load.node));
+        self.cores = equals
+            .map(|load| (number(load.node), load.cores.into()))
+            .collect();
+    }
+
+    /// Returns the containers in which a late task of `node` may start, too.
+    fn others(&self, node: u32) -> Vec<(String, u32)> {
+        let others = self.cores.iter().filter(|(other, _)| *other != node);
+        (others
+            .filter_map(|(other, cores)| Some((self.keepers.container(*other)?, *cores)))
+            .take(OTHERS_MAX))
+        .collect()
     }
 
     /// Starts a container on `node`, and has it fetch the `code` of an executable.
@@ -301,7 +320,8 @@ impl Placement {
             executable: executable.as_ref().map(File::as_raw_fd),
             proxy: std::process::id().cast_signed(),
             container,
-            patience: self.sampler.slots().patience(pid),
+            usual: self.sampler.slots().usual_time(pid),
+            others: (self.tasks.as_ref()).map_or_else(Vec::new, |it| it.others(node)),
             threads: self
                 .sampler
                 .slots()

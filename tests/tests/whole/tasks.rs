@@ -143,15 +143,6 @@ fn a_task_that_does_more_than_compute_on_files_is_dropped_and_the_report_says_wh
 }
 
 #[test]
-fn history_spares_the_next_job_a_drop() {
-    let said = printed(
-        r#"echo 'import socket; socket.socket()' > own; export X=$(< own)
-        for n in 1 2; do OPTIONS=-v job './task; ./task' 2>&1 | grep -c 'dropped on'; done; :"#,
-    );
-    assert_eq!(said, "1\n0\n");
-}
-
-#[test]
 fn a_long_program_that_cannot_be_a_task_becomes_a_guest_whose_programs_are_tasks() {
     let said = printed(
         r#"cp task other; cat > own <<'END'
@@ -163,6 +154,35 @@ END
         job 'X=$(< own) ./task; echo $?' | tail -n 2"#,
     );
     assert_eq!(said, "there\n0\n");
+}
+
+#[test]
+fn a_file_may_change_before_the_task_opens_it() {
+    let said = printed(
+        r#"echo 1 > count; export Y='pause(); file = open("count", "r+"); print(where, file.read(), end=""); file.write("3")'
+        job 'X=$Y ./task & meanwhile "echo 2 > count"'; cat count"#,
+    );
+    // The host may not have heard of the change yet.
+    assert!(
+        ["there 2\n2\n3", "home 2\n2\n3"].contains(&&*said),
+        "{said}"
+    );
+}
+
+/// The first run of the last task never ends. Each host has had a task before.
+#[test]
+fn a_late_task_also_starts_on_an_idle_host() {
+    let said = printed(
+        r#"cat > job <<'END'
+./task; export X='pause(); print(where)'
+for n in $(seq $((2 * $(nproc)))); do ./task > /dev/null & done
+await '[ $(pgrep -cx homenode-keeper) = 2 ]'; await 'kill -USR2 $(pgrep -x paused) 2> /dev/null; jobs > /dev/null; [ -z "$(jobs -r)" ]'
+./task & await 'pgrep -x paused > first'; await 'pgrep -x paused | grep -vxf first > second'
+kill -USR2 $(< second); wait; await '! pgrep -x paused > /dev/null'
+END
+        mosexec --tasks --spare-home --embedded 3 --linger 0 bash job"#,
+    );
+    assert_eq!(said, "there\n");
 }
 
 #[test]

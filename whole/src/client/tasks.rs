@@ -1,19 +1,17 @@
 //! mosexec as a home proxy starts it for `--tasks`: it stands for a task, or keeps a container for tasks.
 
 mod commit;
+mod runs;
 
 use std::ffi::{CString, OsStr, OsString};
-use std::fs::{File, Metadata};
-use std::io::{self, Seek};
-use std::os::fd::AsFd;
+use std::fs::Metadata;
+use std::io::Seek;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
-use nix::poll::PollFlags;
 use nix::unistd::{getpgrp, getppid, getsid};
 use node::api::job::{Client, shown};
 use node::api::task::{self, Dropped, End, Keeper, Task, Used};
@@ -22,19 +20,18 @@ use sys::{limits, signal_sets};
 use super::inherit::Inheritance;
 use super::signals::{self, Signals};
 use super::{Options, Wanted};
-use crate::shared::console::{Console, ToLeader};
 use crate::shared::job::{NOT_WRITTEN, Work};
-use crate::shared::requests::{self, Outcome, Reply, Request};
 use crate::shared::transaction::{self, Terms};
-use crate::shared::{clock, local, threads, untold};
+use crate::shared::{clock, untold};
 use commit::{Commit, Failure};
 
 /// Attempts to reach the home proxy, which serves only a few at once, and the pause between them.
 const ATTEMPTS: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// How often the inputs of a task are checked while it runs.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The units of one compiler differ by a factor of a hundred, but few of them take longer than the first.
+const PATIENCE_MIN: Duration = Duration::from_secs(60);
+const PATIENCE_FACTOR: u32 = 10;
 
 /// Runs the whole job of a `keeper`, and returns its exit code. Homenode has its `programs` in that directory.
 ///
@@ -86,13 +83,15 @@ pub fn stand_for(task: &Task) -> anyhow::Result<i32> {
         (executed.as_ref())
             .is_some_and(|own| !std::fs::metadata(&file).is_ok_and(|now| inode(&now) == inode(own)))
     };
+    let (began, parent) = (clock::now(), getppid());
     let terms = Terms {
         file: file.clone(),
         pid: std::process::id().cast_signed(),
-        parent: getppid().as_raw(),
+        parent: parent.as_raw(),
         group: getpgrp().as_raw(),
         session: getsid(None)?.as_raw(),
-        patience: task.patience,
+        patience: PATIENCE_MIN.saturating_add(task.usual.saturating_mul(PATIENCE_FACTOR)),
+        began,
     };
     let mut attempt = Attempt {
         task,
@@ -104,7 +103,7 @@ pub fn stand_for(task: &Task) -> anyhow::Result<i32> {
     let end = match &mut inheritance {
         Ok(inheritance) => {
             inheritance.spec.task = Some(terms);
-            match attempt.run(inheritance, is_lost) {
+            match attempt.run(inheritance, began, || is_lost() || getppid() != parent) {
                 Ok(Some(code)) => return Ok(code),
                 Ok(None) => End::Lost,
                 Err(dropped) => End::Dropped(dropped, attempt.cpu),
@@ -162,11 +161,12 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    /// Returns the exit code if the task is committed. `None`: the host is lost. Its file `is_lost` when its path leads
-    /// to another.
+    /// Returns the exit code if the task is committed. `None`: the host is lost. It `is_lost` when its file or its parent
+    /// is gone.
     fn run(
         &mut self,
         inheritance: &Inheritance,
+        began: replica::Time,
         is_lost: impl Fn() -> bool,
     ) -> Result<Option<i32>, Dropped> {
         if let Some(number) = inheritance.inexact {
@@ -181,9 +181,10 @@ impl Attempt<'_> {
                 "its descriptor {number} cannot cross: {kind}"
             )));
         }
-        let (began, parent) = (clock::now(), getppid());
-        let (mut stream, mut signals) = (sys::memfd::create(c"task")?, Signals::catch(stops())?);
-        let Some(outcome) = self.follow(inheritance, &stream, &mut signals)? else {
+        let mut signals = Signals::catch(stops())?;
+        let Some((outcome, mut stream)) =
+            runs::follow(self.task, inheritance, (&mut signals, &mut self.sent))?
+        else {
             return Ok(None);
         };
         self.cpu = outcome.exit.cpu();
@@ -192,7 +193,7 @@ impl Attempt<'_> {
             why: shown(&it.why),
             ..it
         })?;
-        if is_lost() || getppid() != parent {
+        if is_lost() {
             return Err(Dropped::by_chance("its file or its parent is gone"));
         }
         let commit = Commit {
@@ -234,48 +235,6 @@ impl Attempt<'_> {
             signals.die_of(libc::WTERMSIG(status));
         }
         Ok(Some(libc::WEXITSTATUS(status)))
-    }
-
-    /// Has the task run, and its result written to the `stream`. `None`: the host is lost or silent.
-    fn follow(
-        &mut self,
-        inheritance: &Inheritance,
-        stream: &File,
-        signals: &mut Signals,
-    ) -> Result<Option<Box<Outcome>>, Dropped> {
-        let (console, of_deputy) = UnixStream::pair()?;
-        let request = Request::Run {
-            spec: Box::new(inheritance.spec.clone()),
-            linger: None,
-            jobs_max: u32::MAX,
-        };
-        let ask = |deputy| {
-            local::send(&deputy, &request, &[of_deputy.as_fd(), stream.as_fd()]).map(|()| deputy)
-        };
-        let Ok(deputy) = requests::connect(&self.task.container).and_then(ask) else {
-            return Ok(None);
-        };
-        drop(of_deputy);
-        let mut console = Console::new(console)?;
-        loop {
-            let files = [deputy.as_fd(), signals.as_fd()].map(|fd| Some((fd, PollFlags::POLLIN)));
-            let [reply, _] = threads::poll(files, Some(LOOK_EVERY));
-            while let Some((signal, is_for_group)) = signals.take() {
-                self.sent |= signal_sets::of(signal);
-                console.send(&ToLeader::Signal {
-                    signal,
-                    is_for_group,
-                });
-            }
-            match (!reply.is_empty()).then(|| local::receive(&deputy)) {
-                Some(Ok((Reply::Ended(outcome), _))) => return Ok(Some(outcome)),
-                Some(Ok((Reply::Failed(why), _))) => return Err(Dropped::by_chance(why)),
-                Some(Ok((Reply::Lost(_) | Reply::Silent(..), _)) | Err::<_, io::Error>(_)) => {
-                    return Ok(None);
-                }
-                _ => commit::check_inputs(inheritance)?,
-            }
-        }
     }
 }
 

@@ -37,6 +37,13 @@ pub(crate) fn kind_of(file_type: FileType) -> Kind {
     }
 }
 
+pub(crate) fn ctime(meta: &Metadata) -> Time {
+    Time {
+        seconds: meta.ctime(),
+        nanos: meta.ctime_nsec() as u32,
+    }
+}
+
 pub(crate) fn mtime(meta: &Metadata) -> Time {
     Time {
         seconds: meta.mtime(),

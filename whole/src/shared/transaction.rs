@@ -32,6 +32,8 @@ pub struct Terms {
     pub(crate) session: i32,
     /// For how long it may compute while it holds back changes or output.
     pub(crate) patience: Duration,
+    /// The host has all changes of home up to this time.
+    pub(crate) began: Time,
 }
 
 /// An inherited file whose stand-in on the host passes nothing on while the task runs.
@@ -74,9 +76,15 @@ impl Stamp {
     }
 }
 
-/// Returns a digest of the names in a directory.
-pub(crate) fn listing(directory: &Path) -> io::Result<[u8; 32]> {
-    let names = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name()));
+/// Returns a digest of the names in a directory, or of the bytes of a file.
+pub(crate) fn digest(path: &Path) -> io::Result<[u8; 32]> {
+    if !path.is_dir() {
+        return Ok(blake3::Hasher::new()
+            .update_reader(fs::File::open(path)?)?
+            .finalize()
+            .into());
+    }
+    let names = fs::read_dir(path)?.map(|entry| Ok(entry?.file_name()));
     let mut names = names.collect::<io::Result<Vec<_>>>()?;
     names.sort();
     Ok(blake3::hash(names.join("/".as_ref()).as_bytes()).into())
@@ -87,7 +95,8 @@ pub(crate) fn listing(directory: &Path) -> io::Result<[u8; 32]> {
 pub(crate) struct Observation {
     /// `None`: there is no such name.
     pub(crate) stamp: Option<Stamp>,
-    pub(crate) listing: Option<[u8; 32]>,
+    /// Of a directory that it has listed, or of a file that has changed between the task's start and its open.
+    pub(crate) digest: Option<[u8; 32]>,
     pub(crate) opened: Access,
     pub(crate) locked: Access,
 }

@@ -21,7 +21,7 @@ pub(super) enum Expected {
 }
 
 /// A program stays at home when so many more of its tasks have been dropped than committed, also in so many later jobs.
-pub(super) const DROPS_MAX: i32 = 3;
+const DROPS_MAX: f64 = 3.0;
 const BARRED_JOBS: u8 = 16;
 
 /// The runs of one program, or of all programs of one executable.
@@ -38,7 +38,7 @@ struct Kind {
     /// See [`Entry::barred`].
     barred: u8,
     /// How many more of its tasks have been dropped than committed.
-    drops: i32,
+    drops: f64,
     /// Whether a run was long enough for the next to be worth a host, perhaps.
     is_doubted: bool,
     /// The margins of its runs as tasks, and the most bytes of files that one of their descendants has mapped.
@@ -150,11 +150,18 @@ impl Kinds {
         }
     }
 
-    /// Adds `weight` to the drops of `program`; a commit has -1. Returns whether it is barred from now on.
-    pub(super) fn weigh_drop(&mut self, program: Program, weight: i32) -> bool {
+    /// Records that a task of `program` is committed. That counts for little if its children could be tasks instead:
+    /// those of ccache have none of its conflicts.
+    pub(super) fn add_commit(&mut self, program: Program) {
         let [similar, _] = self.of(program);
-        similar.drops = similar.drops.saturating_add(weight);
-        let is_barred = weight > 0 && similar.drops >= DROPS_MAX;
+        similar.drops -= if similar.files_below > 0 { 0.05 } else { 1.0 };
+    }
+
+    /// Records that a task of `program` is dropped. Returns whether the program is barred from now on.
+    pub(super) fn add_drop(&mut self, program: Program, is_by_rule: bool) -> bool {
+        let [similar, _] = self.of(program);
+        similar.drops += if is_by_rule { DROPS_MAX } else { 1.0 };
+        let is_barred = similar.drops >= DROPS_MAX;
         similar.barred = if is_barred {
             BARRED_JOBS
         } else {

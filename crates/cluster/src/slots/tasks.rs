@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use super::kinds::DROPS_MAX;
 use super::process::{Process, State};
 use super::{Pid, Slots, Step};
 use crate::learned::{Run, Usage};
@@ -17,9 +16,6 @@ use crate::tuning::{
     WORTH_FILLING,
 };
 
-/// The units of one compiler differ by a factor of a hundred, but few of them take longer than this.
-const PATIENCE_MIN: Duration = Duration::from_secs(60);
-const PATIENCE_FACTOR: f64 = 10.0;
 /// A guest ends with its host, unlike a task. So only a long program becomes one.
 const GUEST_SECONDS: f64 = 1.0;
 
@@ -68,26 +64,23 @@ impl Slots {
 
     /// The task of process `pid` has been committed.
     pub fn commit(&mut self, pid: Pid) {
-        (self.processes.get(&pid)).map(|process| self.kinds.weigh_drop(process.program, -1));
+        if let Some(process) = self.processes.get(&pid) {
+            self.kinds.add_commit(process.program);
+        }
     }
 
     /// It has been dropped. A program whose only task has broken a rule stays at home at once.
     pub fn drop_task(&mut self, pid: Pid, is_by_rule: bool) {
-        let weight = if is_by_rule { DROPS_MAX } else { 1 };
-        if (self.processes.get(&pid)).is_some_and(|it| self.kinds.weigh_drop(it.program, weight)) {
+        if (self.processes.get(&pid)).is_some_and(|it| self.kinds.add_drop(it.program, is_by_rule))
+        {
             self.keep_at_home(pid);
         }
     }
 
-    /// Returns for how long the task of process `pid` may compute while it holds back its effects.
-    pub fn patience(&self, pid: Pid) -> Duration {
-        let usual = self
-            .processes
-            .get(&pid)
-            .and_then(|it| self.kinds.typical(it.program));
-        let more =
-            Duration::try_from_secs_f64(usual.map_or(0.0, |it| it.usage.cpu * PATIENCE_FACTOR));
-        PATIENCE_MIN.saturating_add(more.unwrap_or_default())
+    /// Returns the CPU time that the program of process `pid` has used in its earlier runs.
+    pub fn usual_time(&self, pid: Pid) -> Duration {
+        let usual = (self.processes.get(&pid)).and_then(|it| self.kinds.typical(it.program));
+        Duration::try_from_secs_f64(usual.map_or(0.0, |it| it.usage.cpu)).unwrap_or_default()
     }
 
     /// Whether process `pid` may move although the job has tasks: it cannot be one, and has computed for long.

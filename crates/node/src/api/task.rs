@@ -50,8 +50,10 @@ pub struct Task {
     pub executable: Option<i32>,
     /// The threads that a jobserver allows it there.
     pub threads: u32,
-    /// For how long it may compute while it holds back changes or output.
-    pub patience: Duration,
+    /// The CPU time of its earlier runs.
+    pub usual: Duration,
+    /// The containers of other hosts, each with its cores.
+    pub others: Vec<(String, u32)>,
 }
 
 /// How a task's time on its host has ended.

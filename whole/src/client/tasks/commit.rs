@@ -20,6 +20,7 @@ use rustix::fs::{AtFlags, CWD};
 
 use crate::client::inherit::{Inheritance, supply};
 use crate::shared::clock::timestamps;
+use crate::shared::entries::ctime;
 use crate::shared::job::Source;
 use crate::shared::threads;
 use crate::shared::transaction::{self, Access, Held, Observation, Stamp, Step, Transaction};
@@ -238,22 +239,18 @@ impl Commit<'_> {
     /// Whether an `observation` holds for a file that has its stamp.
     fn holds(&self, path: &Path, now: &Metadata, observation: &Observation) -> io::Result<bool> {
         let Observation {
-            listing,
+            digest,
             opened,
             locked,
             ..
         } = *observation;
-        let ctime = Time {
-            seconds: now.ctime(),
-            nanos: now.ctime_nsec() as u32,
-        };
+        let ctime = ctime(now);
         let may_be_mapped =
             ctime.seconds + MAPPED_SECONDS > self.began.seconds || path.starts_with(SHARED_MEMORY);
         let needs_quiet = now.is_file()
             && (opened == Access::Writing || opened == Access::Reading && may_be_mapped);
-        if !now.is_dir() && ctime >= self.began
-            || listing.is_some() && listing != Some(transaction::listing(path)?)
-        {
+        let is_in_doubt = digest.is_some() || !now.is_dir() && ctime >= self.began;
+        if is_in_doubt && (digest.is_none() || digest != Some(transaction::digest(path)?)) {
             return Ok(false);
         } else if !needs_quiet && locked == Access::None {
             return Ok(true);

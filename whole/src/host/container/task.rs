@@ -44,7 +44,8 @@ const PID_MIN: i32 = 300;
 pub(super) fn is_possible() -> bool {
     process::succeeds_apart(|| {
         unshare(CloneFlags::CLONE_NEWNS).is_ok()
-            && View::new().is_ok_and(|mut view| view.find(0, "/dev/shm".as_ref(), true).is_ok())
+            && View::new(Default::default())
+                .is_ok_and(|mut view| view.find(0, "/dev/shm".as_ref(), true).is_ok())
     })
 }
 
@@ -56,7 +57,7 @@ pub(super) fn start(socket: &UnixStream, spec: Spec, streams: Vec<OwnedFd>) -> a
     if let Side::Parent(_) = process::fork_into(namespaces).context("make namespaces")? {
         return Ok(());
     }
-    let view = View::new().context("mount the task's /proc")?;
+    let view = View::new(terms.began).context("mount the task's /proc")?;
     if terms.parent != 1
         && let Side::Parent(supervisor) = fork_as(terms.parent)?
     {

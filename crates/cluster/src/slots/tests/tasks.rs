@@ -10,7 +10,6 @@ fn job(nodes: u64) -> Job {
     let options = Options {
         places: true,
         has_tasks: true,
-        is_locked: true,
         spares_home: true,
         ..Options::default()
     };
@@ -83,6 +82,41 @@ fn a_bound_run_stays_and_the_next_leaves() {
     assert_eq!(job.steps(), [Done::Start(20, Start::Helper)]);
     execute(&mut job, (21, DRIVER), "sh");
     assert_eq!(job.steps(), [Done::Start(21, Start::Slot(HOST))]);
+}
+
+/// Ends a task for each of the `drops`: `None` is a commit, and `true` a broken rule. Returns whether the next run
+/// leaves, in that job and in the next.
+fn leaves_after(drops: &[Option<bool>]) -> [bool; 2] {
+    let mut first = after_shell_with(2, &["cc"], true);
+    first.steps();
+    for dropped in drops {
+        match dropped {
+            Some(is_by_rule) => first.0.drop_task(20, *is_by_rule),
+            None => first.0.commit(20),
+        }
+    }
+    finish(&mut first, 20, 0.5);
+    let mut next = job(2);
+    next.0.remember(&first.0.take_lessons());
+    [first, next].map(|mut job| {
+        (21..24).any(|pid| {
+            execute(&mut job, (pid, DRIVER), "sh");
+            let steps = [job.steps(), job.steps()];
+            finish(&mut job, pid, 0.5);
+            steps
+                .iter()
+                .flatten()
+                .any(|it| *it == Done::Start(pid, Start::Slot(HOST)))
+        })
+    })
+}
+
+#[test]
+fn a_program_that_is_mostly_dropped_stays_at_home_in_the_next_job_too() {
+    assert_eq!(leaves_after(&[Some(true)]), [false; 2]);
+    assert_eq!(leaves_after(&[Some(false); 3]), [false; 2]);
+    assert_eq!(leaves_after(&[Some(false); 2]), [true; 2]);
+    assert_eq!(leaves_after(&[None, Some(true)]), [true; 2]);
 }
 
 /// Returns a job with an idle home and a cold host of this `speed`, whose process 20 will compute for `cpu` seconds.

@@ -15,7 +15,7 @@ use foldhash::HashMap;
 use node::api::task::Dropped;
 use replica::Time;
 
-use crate::shared::entries::mtime;
+use crate::shared::entries::{ctime, mtime};
 use crate::shared::transaction::{Stamp, Step};
 
 /// The device and the inode number of a file.
@@ -68,15 +68,6 @@ pub(super) struct Plan {
 
 fn id(meta: &Metadata) -> Id {
     (meta.dev(), meta.ino())
-}
-
-/// Returns the ctime of a file, plus some `nanos`.
-pub(super) fn changed_at(meta: &Metadata, nanos: i64) -> Time {
-    let nanos = meta.ctime_nsec() + nanos;
-    Time {
-        seconds: meta.ctime() + nanos / 1_000_000_000,
-        nanos: (nanos % 1_000_000_000) as u32,
-    }
 }
 
 fn refuse(verb: &str, path: &Path) -> Result<(), Dropped> {
@@ -136,7 +127,7 @@ impl Plan {
                 .now
                 .as_ref()
                 .filter(|it| it.is_file() && !touch.is_moved);
-            let time = written.map_or(touch.at, |it| changed_at(it, 0).max(touch.at));
+            let time = written.map_or(touch.at, |it| ctime(it).max(touch.at));
             (plan.places).extend(
                 touch
                     .original
@@ -293,7 +284,7 @@ impl Plan {
     /// Adds the steps for a file of home, which has the name `path` by now.
     fn update(&mut self, path: &Path, now: &Metadata, original: &Original) -> Result<(), Dropped> {
         let before = &original.before;
-        let is_copied = changed_at(now, 0) != changed_at(before, 0);
+        let is_copied = ctime(now) != ctime(before);
         let is_alike = Stamp::of(now) == Stamp::of(before);
         if now.is_file()
             && is_copied

@@ -13,7 +13,7 @@ use node::api::job_setup::JOBS_MAX;
 use node::api::task::Dropped;
 use replica::Time;
 
-use super::changes::{Content, Timed, changed_at};
+use super::changes::{Content, Timed};
 use super::view::View;
 use crate::host::container::leader::reopen;
 use crate::host::container::pty::Pty;
@@ -24,6 +24,12 @@ use crate::shared::transaction::{Access, Held, Step, Supply};
 
 /// Most bytes for one pipe, socket or terminal. Its reader may want only the first.
 const OUTPUT_BYTES_MAX: usize = 64 << 20;
+
+/// The longest tick of the clock that dates files.
+const TICK_NANOS: i64 = 10_000_000;
+
+/// The output for a pipe, a socket or the terminal.
+type Streamed = (Step, Content);
 
 /// All but the terminal have their index among the task's files.
 #[derive(Default)]
@@ -184,7 +190,7 @@ impl Descriptors {
     }
 
     /// Returns the steps for regular files, and those for the others.
-    pub(super) fn conclude(mut self) -> Result<(Vec<Timed>, Vec<(Step, Content)>), Dropped> {
+    pub(super) fn conclude(mut self) -> Result<(Vec<Timed>, Vec<Streamed>), Dropped> {
         self.drain().and_then(|()| self.check())?;
         let mut steps = Vec::new();
         for (index, mut file, start) in self.read {
@@ -214,7 +220,12 @@ impl Descriptors {
                 ));
             }
             // Output that follows a change within a tick of the clock may announce that change.
-            let (time, bytes) = (changed_at(&meta, 10_000_000), meta.len() - start);
+            let nanos = meta.ctime_nsec() + TICK_NANOS;
+            let time = Time {
+                seconds: meta.ctime() + nanos / 1_000_000_000,
+                nanos: (nanos % 1_000_000_000) as u32,
+            };
+            let bytes = meta.len() - start;
             let output = Step::Output(Some(index), bytes);
             steps.extend((bytes > 0).then_some((time, output, Some(Content::Rest(content)))));
             let moved = end.wrapping_sub(meta.len()).cast_signed();

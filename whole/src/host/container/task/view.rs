@@ -15,10 +15,11 @@ use foldhash::HashMap;
 use nix::mount::{MsFlags, mount};
 use nix::sys::statvfs::fstatvfs;
 use node::api::task::Dropped;
-use replica::Kind;
+use replica::{Kind, Time};
 
 use super::changes::{Original, Touch};
 use crate::host::container::root;
+use crate::shared::entries::ctime;
 use crate::shared::transaction::{self, Access, Observation, Stamp};
 use crate::shared::{by_proc, clock, locate};
 
@@ -44,6 +45,8 @@ struct Name {
     cover: usize,
     is_covered: bool,
     is_touched: bool,
+    /// Whether home has changed the file since the start. The kernel may still have its former bytes.
+    is_fresh: bool,
     misses: u32,
 }
 
@@ -66,6 +69,7 @@ pub(super) struct View {
     memory: File,
     has_marks: bool,
     user: u32,
+    began: Time,
 }
 
 /// Whether process `pid` belongs to the task.
@@ -81,7 +85,7 @@ fn refuse<T>(verb: &str, path: &Path) -> Result<T, Dropped> {
 
 impl View {
     /// Mounts the `/proc` of this process's namespace, and hides the upper layers below that.
-    pub(super) fn new() -> io::Result<View> {
+    pub(super) fn new(began: Time) -> io::Result<View> {
         let (flags, mounts) = (
             root::like("/proc"),
             sys::proc_text::mountinfo::own().into_iter(),
@@ -108,6 +112,7 @@ impl View {
             memory,
             has_marks: mark.is_ok(),
             user,
+            began,
         })
     }
 
@@ -185,6 +190,7 @@ impl View {
         };
         name.observed.stamp = Some(Stamp::of(&meta));
         name.is_own = meta.uid() == self.user;
+        name.is_fresh = ctime(&meta) >= self.began;
         name.is_changeable |= name.is_own;
         name.is_covered &= name.is_own;
         name.target = meta
@@ -344,8 +350,13 @@ impl View {
                 } else {
                     Access::Reading
                 };
-                let opened = &mut self.name(&path).observed.opened;
-                *opened = access.max(*opened);
+                let name = self.name(&path);
+                name.observed.opened = access.max(name.observed.opened);
+                if std::mem::take(&mut name.is_fresh) {
+                    let cover = name.cover;
+                    self.name(&path).observed.digest =
+                        transaction::digest(&self.lower(cover, &path)).ok();
+                }
                 if writes { self.change(&path) } else { Ok(()) }
             }
             Found::Name(
@@ -462,11 +473,10 @@ impl View {
         let name = self.name(path);
         let (cover, observed) = (name.cover, &name.observed);
         if name.is_own
-            && observed.listing.is_none()
+            && observed.digest.is_none()
             && observed.stamp.is_some_and(|it| it.kind == Kind::Directory)
         {
-            self.name(path).observed.listing =
-                Some(transaction::listing(&self.lower(cover, path))?);
+            self.name(path).observed.digest = Some(transaction::digest(&self.lower(cover, path))?);
         }
         Ok(())
     }
@@ -483,7 +493,7 @@ impl View {
         let names = self
             .names
             .drain()
-            .filter(|(_, it)| it.is_changeable || it.observed.listing.is_some());
+            .filter(|(_, it)| it.is_changeable || it.observed.digest.is_some());
         (
             names.map(|(path, it)| (path, it.observed)).collect(),
             std::mem::take(&mut self.touched),
