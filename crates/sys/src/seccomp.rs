@@ -385,6 +385,14 @@ impl Listener {
         }
     }
 
+    /// The same for one thread that polls it before each [`receive`](Self::receive), which then never waits.
+    pub fn polled(fd: OwnedFd) -> Listener {
+        Listener {
+            polling: None,
+            ..Listener::new(fd)
+        }
+    }
+
     /// Waits at most `timeout` until a call is notified. Returns whether one is.
     pub fn is_notified(&self, timeout: std::time::Duration) -> bool {
         self.poll(timeout.as_millis() as i32) & libc::POLLIN != 0

@@ -99,9 +99,9 @@ fn a_task_starts_again_if_home_has_changed_what_it_depends_on() {
     ];
     for (does, change, place) in cases {
         let said = printed(&format!(
-            r#"mkdir dir other; touch {{dir,other}}/file; ln -s dir link; echo old > old
+            r#"mkdir dir other; touch {{dir,other}}/file; ln -s dir link; echo old | tee list > old
             export Y="{does}; pause(); print(where)"
-            job 'exec 4< old; X=$Y ./task & meanwhile "{change}"'"#
+            job 'exec 4< list; X=$Y ./task & meanwhile "{change}"'"#
         ));
         assert_eq!(said.trim(), place, "{does}, and at home {change}");
     }
@@ -183,6 +183,16 @@ END
         mosexec --tasks --spare-home --embedded 3 --linger 0 bash job"#,
     );
     assert_eq!(said, "there\n");
+}
+
+#[test]
+fn a_task_writes_to_a_file_without_a_name() {
+    let said = printed(
+        r#"echo 'import subprocess, tempfile; subprocess.run("./task"); file = tempfile.TemporaryFile()
+subprocess.run("./task", env={"X": "print(where)"}, stdout=file); file.seek(0); print(file.read())' > parent
+        job 'python3 parent'"#,
+    );
+    assert_eq!(said, "b'there\\n'\n");
 }
 
 #[test]

@@ -348,7 +348,11 @@ impl Open {
             Source::Stream(_) => return None,
             _ => return Some(source),
         };
-        Some(Source::Held(held, self.flags & KEPT_FLAGS))
+        // `O_TMPFILE` includes the last flag.
+        Some(Source::Held(
+            held,
+            self.flags & KEPT_FLAGS & !libc::O_DIRECTORY,
+        ))
     }
 
     /// `None`: the file cannot cross.

@@ -20,7 +20,7 @@ use crate::shared::requests::{self, Outcome, Reply, Request, Started};
 use crate::shared::{dirty_list, local, threads, untold, view};
 
 /// The signals that end a job whose host is silent.
-const ENDING: [i32; 4] = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM];
+pub(super) const ENDING: [i32; 4] = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM];
 /// How long after such a signal mosexec still waits for a start, or for the changes of a command that has ended.
 const GRACE: Duration = Duration::from_secs(1);
 

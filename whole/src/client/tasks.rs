@@ -18,6 +18,7 @@ use node::api::task::{self, Dropped, End, Keeper, Task, Used};
 use sys::{limits, signal_sets};
 
 use super::inherit::Inheritance;
+use super::running::ENDING;
 use super::signals::{self, Signals};
 use super::{Options, Wanted};
 use crate::shared::job::{NOT_WRITTEN, Work};
@@ -215,7 +216,14 @@ impl Attempt<'_> {
         };
         tell(self.task, &End::Ran(Box::new(used)));
         // A reader that never reads must not make this process immortal.
-        signal_sets::block(inheritance.spec.blocked);
+        if !transaction.output.is_empty() {
+            let ending: u64 = ENDING
+                .into_iter()
+                .chain([libc::SIGPIPE])
+                .map(signal_sets::of)
+                .sum();
+            signal_sets::block(signals::CAUGHT & !stops() & !ending | inheritance.spec.blocked);
+        }
         let status = transaction.status;
         if let Some(why) =
             problem.or_else(|| Some(format!("its output is lost: {}", commit.show().err()?)))

@@ -23,6 +23,8 @@ use crate::shared::wire::{Identity, Process};
 
 /// The name of each job's leader, which is no process of the job.
 const LEADER: &str = "homenode-leader";
+/// A leader has this signal pending if the user has signalled one of its processes. A task may then die of that.
+pub(super) const SIGNALLED: i32 = libc::SIGXFSZ;
 /// The unit of times in `/proc`, on x86-64.
 const TICK: Duration = Duration::from_millis(10);
 /// How long the mappings are waited for. A process that waits for the replica can keep them from being read.
@@ -100,6 +102,16 @@ impl Processes {
         let pidfd = File::open(self.path(pid)).ok().filter(|_| pid > 1)?;
         let text = self.read(pid, "stat")?;
         (Stat::of(&text).get(Field::StartTicks) == Some(began)).then_some(())?;
+        let leader = self
+            .session(pid.cast_unsigned())
+            .map(|(session, _)| session);
+        let leader = leader.filter(|pid| {
+            self.read(*pid, "comm")
+                .is_some_and(|it| it.trim_end() == LEADER)
+        });
+        // It fails if the leader has ended.
+        let _ = leader
+            .map(|pid| sys::pidfd::send_signal(File::open(self.path(pid))?.as_fd(), SIGNALLED));
         sys::pidfd::send_signal(pidfd.as_fd(), signal).ok()
     }
 

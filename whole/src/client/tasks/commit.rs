@@ -255,6 +255,15 @@ impl Commit<'_> {
         } else if !needs_quiet && locked == Access::None {
             return Ok(true);
         }
+        let is_running = |it: io::Error| it.kind() == ErrorKind::ExecutableFileBusy;
+        if opened == Access::Writing
+            && File::options()
+                .write(true)
+                .open(path)
+                .is_err_and(is_running)
+        {
+            return Ok(false);
+        }
         let file = File::options()
             .read(true)
             .custom_flags(libc::O_NONBLOCK)

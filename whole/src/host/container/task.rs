@@ -27,6 +27,7 @@ use sys::{limits, proc_text};
 
 use super::command;
 use super::leader::Report;
+use crate::host::processes::SIGNALLED;
 use crate::shared::console::{Console, ToLeader};
 use crate::shared::job::{Exit, Spec};
 use crate::shared::local;
@@ -120,7 +121,9 @@ fn launch(spec: Spec, terms: &Terms, files: Vec<OwnedFd>) -> anyhow::Result<List
     set_next_pid(pid_of_children(terms.pid))?;
     let listener = local::receive::<()>(&socket).map(|(_, mut files)| files.pop());
     let listener = listener.ok().flatten();
-    Ok(Listener::new(listener.context("install a seccomp filter")?))
+    Ok(Listener::polled(
+        listener.context("install a seccomp filter")?,
+    ))
 }
 
 /// Returns how many processes this machine has killed for lack of memory.
@@ -136,7 +139,6 @@ fn supervise(
     mut view: View,
     console: UnixStream,
 ) -> Result<(Transaction, Vec<Content>), Dropped> {
-    nix::sys::prctl::set_name(c"homenode-task").map_err(io::Error::from)?;
     nix::sys::prctl::set_child_subreaper(true).map_err(io::Error::from)?;
     nix::unistd::setsid().map_err(io::Error::from)?;
     limits::raise(0, limits::RLIMIT_NOFILE, limits::UNLIMITED)?;
@@ -199,6 +201,9 @@ fn supervise(
             pace.sample(written, written > 0 || judge.view.has_changes())?;
         }
     };
+    if Pending::open(signal_sets::of(SIGNALLED))?.take().is_some() {
+        sent = u64::MAX;
+    }
     // The host may be the cause, and a core file belongs at home.
     if libc::WIFSIGNALED(status) && signal_sets::of(libc::WTERMSIG(status)) & sent == 0 {
         let why = format!("it has died of signal {}", libc::WTERMSIG(status));

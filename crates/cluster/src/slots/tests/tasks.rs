@@ -133,6 +133,14 @@ fn beside_host_of(speed: f32, cpu: f64) -> Job {
     job
 }
 
+/// The same with a host that has the code.
+fn beside_warm_host_of(speed: f32, cpu: f64) -> Job {
+    let (mut job, executable) = (beside_host_of(speed, cpu), program("cc").executable());
+    job.0.prepare(HOST, executable, NOW, &mut Vec::new());
+    job.0.prepared(HOST, executable);
+    job
+}
+
 /// Returns the starts at `now`, while no further host becomes ready.
 fn starts(job: &mut Job, now: Duration) -> Vec<Done> {
     let all = job.0.steps(|_| false, now).into_iter().map(Done::from);
@@ -148,19 +156,19 @@ fn an_idle_home_never_waits_for_a_cold_host() {
 #[test]
 fn also_a_short_task_leaves_an_idle_home_for_a_faster_core() {
     let on_host = [Done::Start(20, Start::Slot(HOST))];
-    assert_eq!(beside_host_of(4.0, 0.2).steps(), on_host);
+    assert_eq!(beside_warm_host_of(4.0, 0.2).steps(), on_host);
 }
 
 #[test]
 fn no_task_leaves_below_the_load_that_the_user_has_set() {
-    let mut job = beside_host_of(4.0, 5.0);
+    let mut job = beside_warm_host_of(4.0, 5.0);
     job.0.nodes.terms.leave_above = 2.0;
     assert_eq!(job.steps(), [Done::Start(20, Start::Slot(HOME))]);
 }
 
 #[test]
 fn a_slow_home_takes_no_task_that_a_host_finishes_sooner_behind_its_queue() {
-    let mut job = beside_host_of(4.0, 1.0);
+    let mut job = beside_warm_host_of(4.0, 1.0);
     assert_eq!(job.steps(), [Done::Start(20, Start::Slot(HOST))]);
     assert_eq!(starts(job.spawn(21..23, "cc"), NOW), []);
     assert_eq!(job.0.occupancy().wasted, Some((Why::NoGain, vec![HOME])));

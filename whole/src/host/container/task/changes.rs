@@ -62,8 +62,8 @@ pub(super) struct Plan {
     places: HashMap<Id, Option<PathBuf>>,
     /// The name that is being built, and the one that it has until it is complete.
     draft: Option<(PathBuf, PathBuf)>,
-    /// The directories that get their attributes in the end.
-    directories: Vec<(PathBuf, Metadata)>,
+    /// The directories that get their attributes in the end, with those that home has.
+    directories: Vec<(PathBuf, Metadata, Option<Metadata>)>,
 }
 
 fn id(meta: &Metadata) -> Id {
@@ -153,8 +153,8 @@ impl Plan {
                 }
             }
         }
-        while let Some((path, meta)) = plan.directories.pop() {
-            plan.give_attributes(&path, &meta, None);
+        while let Some((path, now, before)) = plan.directories.pop() {
+            plan.give_attributes(&path, &now, before.as_ref());
         }
         Ok(plan)
     }
@@ -258,7 +258,7 @@ impl Plan {
             }
             None if now.is_dir() => {
                 self.steps.push(Step::Directory(at, mode | 0o700));
-                self.directories.push((path.to_owned(), now.clone()));
+                self.directories.push((path.to_owned(), now.clone(), None));
                 if self.draft.is_some() {
                     for entry in fs::read_dir(path)? {
                         let entry = entry?;
@@ -298,7 +298,9 @@ impl Plan {
             self.give_times(path, now);
         }
         match now.is_dir() {
-            true => self.directories.push((path.to_owned(), now.clone())),
+            true => self
+                .directories
+                .push((path.to_owned(), now.clone(), Some(before.clone()))),
             false => self.give_attributes(path, now, Some(before)),
         }
         Ok(())

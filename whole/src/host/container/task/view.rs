@@ -16,6 +16,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sys::statvfs::fstatvfs;
 use node::api::task::Dropped;
 use replica::{Kind, Time};
+use rustix::fs::{AtFlags, CWD};
 
 use super::changes::{Original, Touch};
 use crate::host::container::root;
@@ -79,6 +80,14 @@ pub(super) fn is_of_task(pid: i32) -> bool {
         && fs::exists(format!("/proc/{pid}")).is_ok_and(|it| it)
 }
 
+/// Whether a file is the `user`'s. The files of others have the id of `nobody`, who tells them by their access.
+fn is_own(path: &Path, meta: &Metadata, user: u32) -> bool {
+    let flags = AtFlags::EACCESS | AtFlags::SYMLINK_NOFOLLOW;
+    let is_writable =
+        || rustix::fs::accessat(CWD, path, rustix::fs::Access::WRITE_OK, flags).is_ok();
+    meta.uid() == user && (user != sys::confinement::NOBODY || is_writable())
+}
+
 fn refuse<T>(verb: &str, path: &Path) -> Result<T, Dropped> {
     Err(Dropped::by_rule(format!("it {verb} {}", path.display())))
 }
@@ -101,7 +110,7 @@ impl View {
                 stamp: Some(Stamp::of(&top)),
                 ..Observation::default()
             },
-            is_own: top.uid() == user,
+            is_own: is_own("/".as_ref(), &top, user),
             ..Name::default()
         };
         Ok(View {
@@ -189,7 +198,7 @@ impl View {
             }
         };
         name.observed.stamp = Some(Stamp::of(&meta));
-        name.is_own = meta.uid() == self.user;
+        name.is_own = is_own(&lower, &meta, self.user);
         name.is_fresh = ctime(&meta) >= self.began;
         name.is_changeable |= name.is_own;
         name.is_covered &= name.is_own;
