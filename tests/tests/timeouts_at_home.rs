@@ -52,3 +52,17 @@ fn when_a_child_ends() {
 fn when_the_window_is_resized() {
     keeps_timeouts("window");
 }
+
+/// The ignored signal comes from the write itself, so there is no rest to make.
+#[test]
+fn a_write_whose_reader_leaves_returns_what_it_has_written() {
+    let writer = "import os
+reading, writing = os.pipe()
+if not os.fork(): os.read(reading, 1); os._exit(0)
+os.close(reading)
+print(0 < os.write(writing, bytes(1 << 22)) < 1 << 22)";
+    homenode_tests::check(
+        Way::AtHome,
+        &Case::new(["python3", "-c", writer]).says("True"),
+    );
+}

@@ -85,8 +85,8 @@ pub struct Again {
 /// # Errors
 /// The thread has ended.
 pub fn rest_after_ignored(tid: i32, signal: i32) -> io::Result<Option<Unfinished>> {
-    // A stop followed by SIGCONT does end such a call.
-    if signal == libc::SIGCONT {
+    // A stop followed by SIGCONT does end such a call. The other two come from the call itself, and would again.
+    if [libc::SIGCONT, libc::SIGPIPE, libc::SIGXFSZ].contains(&signal) {
         return Ok(None);
     }
     let mut regs = ptrace::registers(tid)?;
