@@ -222,8 +222,8 @@ impl Placement {
     /// A node has been prepared for an executable, unless its host has failed to start.
     pub(crate) fn prepared(&mut self, node: u32, executable: Executable) {
         let is_ready = match &mut self.tasks {
-            Some(tasks) => tasks.prepared(node),
-            None => self.hosts.ready(node).is_ok(),
+            Some(tasks) if !tasks.of_guests.contains(&executable) => tasks.prepared(node),
+            _ => self.hosts.ready(node).is_ok(),
         };
         self.sampler.report(|slots, now| match is_ready {
             true => slots.prepared(node_id(node), executable),
@@ -328,6 +328,10 @@ impl Placement {
                         }
                     }
                     Step::Prepare(node, executable) => match &mut self.tasks {
+                        Some(tasks) if self.sampler.slots().is_for_guest(*executable) => {
+                            tasks.of_guests.insert(*executable);
+                            self.sampler.prepare(number(*node), *executable)
+                        }
                         Some(tasks) => tasks.prepare(
                             number(*node),
                             *executable,

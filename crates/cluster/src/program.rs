@@ -19,6 +19,13 @@ pub struct Program {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Executable(u64);
 
+impl Executable {
+    /// The same file on a host that has guests beside tasks, and back: each way has its own runtime there.
+    pub fn of_other_way(self) -> Executable {
+        Executable(!self.0)
+    }
+}
+
 impl Program {
     /// Its file.
     pub fn executable(self) -> Executable {

@@ -50,7 +50,7 @@ reasons! {
     // What the user has asked for.
     Asked => Lasting, OTHER, "it was asked to";
     Locked => Lasting, "locked", "it is locked (--lock)";
-    BesideTasks => Lasting, OTHER, "under --tasks a program stays where it has started";
+    BesideTasks => Lasting, OTHER, "under --tasks only a long program that cannot be a task moves";
     HomeOnly => Lasting, "home-only", "it was started with --home";
     Together => Lasting, "shared-memory", "it was started with --together";
     AskedHome => Lasting, OTHER, "home is where it was asked to run";

@@ -201,7 +201,8 @@ impl Sampler {
     /// Starts the job's runtime on `node`, and sends it the code of `executable`: its next run probably has other data.
     /// [`Request::Prepared`] follows.
     pub(super) fn prepare(&self, node: u32, executable: Executable) {
-        let files = self.files.get(&executable).cloned().unwrap_or_default();
+        let known = [executable, executable.of_other_way()].map(|it| self.files.get(&it));
+        let files = known[0].or(known[1]).cloned().unwrap_or_default();
         let (launcher, inbox) = (self.launcher.clone(), Arc::clone(&self.inbox));
         let prepare = move || {
             if let Ok(host) = launcher.reach(node) {

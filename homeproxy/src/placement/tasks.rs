@@ -4,7 +4,7 @@
 mod keepers;
 mod obstacles;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -50,6 +50,8 @@ pub(super) struct Tasks {
     cores: Vec<(u32, u32)>,
     /// The nodes that have fetched code since their last task has ended, and how many executables they still fetch.
     warming: HashMap<u32, u32>,
+    /// The executables for which hosts have been prepared to take guests.
+    pub(super) of_guests: HashSet<Executable>,
     /// The node of each process that stands for a task.
     away: HashMap<i32, u32>,
     /// Their executables. A parent may remove one as soon as its spawn has returned.
@@ -72,6 +74,7 @@ impl Tasks {
             lesser: Vec::new(),
             cores: Vec::new(),
             warming: HashMap::new(),
+            of_guests: HashSet::new(),
             away: HashMap::new(),
             executables: HashMap::new(),
             kept: HashMap::new(),

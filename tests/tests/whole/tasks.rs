@@ -146,12 +146,12 @@ fn a_task_that_does_more_than_compute_on_files_is_dropped_and_the_report_says_wh
 fn a_long_program_that_cannot_be_a_task_becomes_a_guest_whose_programs_are_tasks() {
     let said = printed(
         r#"cp task other; cat > own <<'END'
-import socket; socket.socket()
+import socket; socket.socket(); open("dropped", "w")
 while not os.path.exists("moved"): sum(range(10**6))
 for _ in range(2): subprocess.run("./other", env={"X": "print(where)"})
 END
-        { await 'mosps -o host,command | grep -q "^2 .*python.*task"'; touch moved; } &
-        job 'X=$(< own) ./task; echo $?' | tail -n 2"#,
+        { await '[ -e dropped ] && grep -q "task.* moved 1" said'; touch moved; } &
+        OPTIONS=-v job 'X=$(< own) ./task; echo $?' 2> said | tail -n 2"#,
     );
     assert_eq!(said, "there\n0\n");
 }

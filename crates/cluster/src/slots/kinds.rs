@@ -97,7 +97,7 @@ impl Kinds {
             let kind = self.programs.entry(entry.program()).or_default();
             kind.record.get_or_insert_with(|| entry.record());
             kind.is_kept |= entry.barred > 0;
-            kind.barred = entry.barred.saturating_sub(1);
+            kind.barred = kind.barred.max(entry.barred.saturating_sub(1));
         }
     }
 

@@ -326,7 +326,10 @@ impl Slots {
         steps: &mut Vec<Step>,
     ) -> bool {
         let (pool @ (_, program), here, has_slot) = crew;
-        let executable = program.executable();
+        let executable = match self.nodes.options.has_tasks {
+            true => program.executable().of_other_way(),
+            false => program.executable(),
+        };
         let (mut going, staying): (Vec<_>, Vec<_>) =
             plan.into_iter().partition(|(_, it)| it.node != here);
         let holders = staying.iter().filter(|(pid, _)| self.cores(*pid) > 0.0);

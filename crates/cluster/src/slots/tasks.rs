@@ -10,7 +10,7 @@ use super::{Pid, Slots, Step};
 use crate::learned::{Run, Usage};
 use crate::load::NodeId;
 use crate::nodes::Counts;
-use crate::program::Program;
+use crate::program::{Executable, Program};
 use crate::tuning::{
     DOUBTED_SECONDS, FIRST_HOST_AFTER, HELPER_SECONDS, LONG_TASK, QUEUED_MAX, STARTED_SECONDS,
     WORTH_FILLING,
@@ -88,6 +88,11 @@ impl Slots {
         self.processes
             .get(&pid)
             .is_some_and(|it| self.is_long_and_barred(it))
+    }
+
+    /// Whether a [`Step::Prepare`] of `executable` is for such a process.
+    pub fn is_for_guest(&self, executable: Executable) -> bool {
+        (self.processes.values()).any(|it| it.program.executable().of_other_way() == executable)
     }
 
     pub(super) fn is_long_and_barred(&self, process: &Process) -> bool {
