@@ -38,7 +38,8 @@ macro_rules! in_way {
 }
 
 /// `needs_home` programs use what no call can forward, so that they go home; `sees_moves` programs can tell a move from none;
-/// `seen_traced` ones see at home that they are traced; `sees_task` ones see the `/proc` of a task, or that they are a child.
+/// `seen_traced` ones see at home that they are traced; `sees_task` ones see the `/proc` of a task, or that they are a
+/// child.
 macro_rules! guests {
     (
         anywhere: $($name:ident)*;

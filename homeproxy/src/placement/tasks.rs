@@ -1,5 +1,5 @@
-//! `--tasks`: a program that gets a slot on a host runs there as a transaction. Its process executes mosexec instead, and
-//! so keeps its pid, its descriptors and its parent.
+//! `--tasks`: a program that gets a slot on a host runs there as a transaction. Its process executes mosexec instead,
+//! and so keeps its pid, its descriptors and its parent.
 
 mod keepers;
 mod obstacles;

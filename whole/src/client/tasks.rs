@@ -162,8 +162,8 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    /// Returns the exit code if the task is committed. `None`: the host is lost. It `is_lost` when its file or its parent
-    /// is gone.
+    /// Returns the exit code if the task is committed. `None`: the host is lost. It `is_lost` when its file or its
+    /// parent is gone.
     fn run(
         &mut self,
         inheritance: &Inheritance,
