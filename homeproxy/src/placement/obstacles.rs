@@ -1,6 +1,7 @@
 //! What keeps a process from the node that would be best for it. The slots get that as data.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use cluster::explanation::Why;
 use image::process_state::shared_memory::sharers;
@@ -13,6 +14,12 @@ use crate::accounting::obstacles::Obstacle;
 use crate::migration::to_host::family;
 use crate::tracer::Core;
 
+fn has_tcp_socket(pid: i32) -> bool {
+    let links = BTreeSet::from_iter(sys::proc_text::links(pid).map(|(_, link)| link));
+    sys::proc_text::tcp_sockets()
+        .any(|it| links.contains(Path::new(&format!("socket:[{}]", it.inode))))
+}
+
 impl Placement {
     /// Tells the slots what keeps process `pid` where it is at present.
     pub(super) fn restrain(&mut self, core: &Core, pid: i32) {
@@ -20,11 +27,17 @@ impl Placement {
             Some(deputy) => deputy.clock.check().is_err(),
             None => core.bound(pid).is_some_and(|bound| bound.holds()),
         };
+        // Beside tasks, servers and their clients stay: their tests depend on timing, and gain nothing on a host.
+        let may_be_guest = self.sampler.slots().may_be_guest(pid);
         let obstacles = [
             (core.is_stopped(pid), Why::Stopped),
             (core.is_busy(pid), Why::InTransit),
             (is_bound, Why::Bound),
             (core.is_tied(pid), Why::Tied),
+            (
+                may_be_guest && core.deputy(pid).is_none() && has_tcp_socket(pid),
+                Why::Locked,
+            ),
         ];
         let obstacle = obstacles
             .into_iter()
