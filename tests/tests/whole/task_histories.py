@@ -39,31 +39,35 @@ def publish(name: str, text: str) -> None:
     os.rename("drafts", name)
 
 
+def make_call(chance: random.Random) -> None:
+    one, other, text = chance.choice(NAMES), chance.choice(NAMES), "x" * chance.randrange(9)
+    calls: list[tuple[int, Callable[[], object]]] = [
+        (6, lambda: write(one, chance.choice(["w", "x", "a", "r+"]), text)),
+        (3, lambda: Path(one).read_text()),
+        (3, lambda: os.mkdir(one, chance.choice([0o755, 0o700]))),
+        (3, lambda: os.rename(one, other)),
+        (3, lambda: os.unlink(one)),
+        (2, lambda: os.rmdir(one)),
+        (2, lambda: replace(one, text)),
+        (2, lambda: sorted(os.listdir(os.path.dirname(one) or "."))),
+        (1, lambda: publish(one, text)),
+        (1, lambda: os.link(one, other, follow_symlinks=False)),
+        (1, lambda: os.symlink(chance.choice(["a", "d", "e/../b"]), one)),
+        (1, lambda: os.chmod(one, chance.choice([0o755, 0o750]))),
+        (1, lambda: os.utime(one, ns=(TIME, TIME + 1)) if os.path.isfile(one) else None),
+        (1, lambda: os.truncate(one, len(text))),
+        (1, lambda: os.stat(one).st_nlink if os.path.isfile(one) else None),
+    ]
+    [(_, call)] = chance.choices(calls, [weight for weight, _ in calls])
+    try:
+        print(call.__code__.co_firstlineno, one, other, call())
+    except OSError as error:
+        print(call.__code__.co_firstlineno, one, other, error.strerror)
+
+
 def serial(chance: random.Random) -> None:
     for _ in range(chance.randrange(1, 12)):
-        one, other, text = chance.choice(NAMES), chance.choice(NAMES), "x" * chance.randrange(9)
-        calls: list[tuple[int, Callable[[], object]]] = [
-            (6, lambda: write(one, chance.choice(["w", "x", "a", "r+"]), text)),
-            (3, lambda: Path(one).read_text()),
-            (3, lambda: os.mkdir(one, chance.choice([0o755, 0o700]))),
-            (3, lambda: os.rename(one, other)),
-            (3, lambda: os.unlink(one)),
-            (2, lambda: os.rmdir(one)),
-            (2, lambda: replace(one, text)),
-            (2, lambda: sorted(os.listdir(os.path.dirname(one) or "."))),
-            (1, lambda: publish(one, text)),
-            (1, lambda: os.link(one, other, follow_symlinks=False)),
-            (1, lambda: os.symlink(chance.choice(["a", "d", "e/../b"]), one)),
-            (1, lambda: os.chmod(one, chance.choice([0o755, 0o750]))),
-            (1, lambda: os.utime(one, ns=(TIME, TIME + 1)) if os.path.isfile(one) else None),
-            (1, lambda: os.truncate(one, len(text))),
-            (1, lambda: os.stat(one).st_nlink if os.path.isfile(one) else None),
-        ]
-        [(_, call)] = chance.choices(calls, [weight for weight, _ in calls])
-        try:
-            print(call.__code__.co_firstlineno, one, other, call())
-        except OSError as error:
-            print(call.__code__.co_firstlineno, one, other, error.strerror)
+        make_call(chance)
 
 
 def tree() -> None:
