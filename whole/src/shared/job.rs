@@ -36,7 +36,7 @@ pub enum Work {
     Fetch,
     /// It drops those.
     Discard,
-    /// It runs a program of a job at home, as a [transaction](super::transaction).
+    /// It runs a program of a job at home, as a transaction.
     Task,
     /// It holds the container open for such parts: see [`Role::Keeper`](node::api::task::Role::Keeper).
     Keeper,
