@@ -28,7 +28,7 @@ use crate::shared::{local, locate, threads};
 const PARENT_IS_DEAD: Signal = Signal::SIGSTKFLT;
 pub(crate) const HANG_UP: i32 = libc::SIGPWR;
 /// The kernel uses no lower id again.
-const PID_MIN: i32 = 300;
+pub(super) const PID_MIN: i32 = 300;
 /// `CAP_NET_ADMIN`, `CAP_NET_RAW` and `CAP_SYS_ADMIN`. With them a job of root could change the container's mounts and routes.
 const WITHHELD: [u32; 3] = [12, 13, 21];
 

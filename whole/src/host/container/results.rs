@@ -20,7 +20,7 @@ use replica::Time;
 use crate::host::loan::Loan;
 use crate::host::points::alias;
 use crate::shared::clock;
-use crate::shared::entries::mtime;
+use crate::shared::entries::{ctime, mtime};
 use crate::shared::job::{Exit, NOT_WRITTEN, Spec, Work};
 use crate::shared::untold::NAMED_MAX;
 
@@ -53,13 +53,6 @@ struct Pass<'a> {
     /// Other files that the job has changed, and of which home keeps an older version.
     outdated: Vec<PathBuf>,
     failures: Vec<String>,
-}
-
-fn ctime(meta: &Metadata) -> Time {
-    Time {
-        seconds: meta.ctime(),
-        nanos: meta.ctime_nsec() as u32,
-    }
 }
 
 /// Returns the entries of a directory, each with whether it is a directory, too.

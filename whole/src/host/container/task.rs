@@ -26,6 +26,7 @@ use sys::signal_sets::{self, Pending};
 use sys::{limits, proc_text};
 
 use super::command;
+use super::init::PID_MIN;
 use super::leader::Report;
 use crate::host::processes::SIGNALLED;
 use crate::shared::console::{Console, ToLeader};
@@ -37,9 +38,6 @@ use changes::{Content, Plan};
 use held::Descriptors;
 use pace::Pace;
 use view::View;
-
-/// The kernel uses no lower id again.
-const PID_MIN: i32 = 300;
 
 /// Whether this container can have tasks. Before Linux 5.11 a user can mount no overlay.
 pub(super) fn is_possible() -> bool {

@@ -70,7 +70,7 @@ fn id(meta: &Metadata) -> Id {
     (meta.dev(), meta.ino())
 }
 
-fn refuse(verb: &str, path: &Path) -> Result<(), Dropped> {
+pub(super) fn refuse<T>(verb: &str, path: &Path) -> Result<T, Dropped> {
     Err(Dropped::by_rule(format!("it {verb} {}", path.display())))
 }
 

@@ -18,7 +18,7 @@ use node::api::task::Dropped;
 use replica::{Kind, Time};
 use rustix::fs::{AtFlags, CWD};
 
-use super::changes::{Original, Touch};
+use super::changes::{Original, Touch, refuse};
 use crate::host::container::root;
 use crate::shared::entries::ctime;
 use crate::shared::transaction::{self, Access, Observation, Stamp};
@@ -86,10 +86,6 @@ fn is_own(path: &Path, meta: &Metadata, user: u32) -> bool {
     let is_writable =
         || rustix::fs::accessat(CWD, path, rustix::fs::Access::WRITE_OK, flags).is_ok();
     meta.uid() == user && (user != sys::confinement::NOBODY || is_writable())
-}
-
-fn refuse<T>(verb: &str, path: &Path) -> Result<T, Dropped> {
-    Err(Dropped::by_rule(format!("it {verb} {}", path.display())))
 }
 
 impl View {
