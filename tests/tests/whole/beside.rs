@@ -68,6 +68,33 @@ fn a_reader_that_stays_gets_the_line_of_each_writer() {
     assert_eq!(said, "0\n");
 }
 
+/// A `writer` of the pipe `a` that has given a job one line, and keeps the pipe open until the file `done` is there.
+/// A second job runs until the file `end` is there, since an idle container closes its streams anyway.
+const OUTLASTING: &str = r#"rm -f a done end busy; mkfifo a
+$W sh -c 'touch busy; until test -e end; do sleep 0.02; done' & await 'test -e busy'
+(exec 3> a; echo one >&3; await 'test -e done') & writer=$!
+$W head -n 1 a
+"#;
+
+#[test]
+fn a_pipe_has_no_reader_once_its_job_has_ended() {
+    let said = as_natively(&format!(
+        "{OUTLASTING}dd of=a oflag=nonblock < /dev/null 2>&1 | grep -c 'No such device'; touch done end; wait"
+    ));
+    assert_eq!(said, "one\n1\n");
+}
+
+#[test]
+fn a_reader_waits_for_a_new_writer_when_an_earlier_one_has_gone() {
+    let said = as_natively(&format!(
+        r#"{OUTLASTING}touch done; wait $writer
+        write() {{ await 'test -e opening'; rm opening; sleep 0.3; timeout 20 sh -c "echo $1 > a"; }}
+        write two & $W sh -c 'touch opening; cat a'; wait $!
+        (write three; write four) & $W sh -c 'for _ in 1 2; do touch opening; cat a; done'; touch end; wait"#
+    ));
+    assert_eq!(said, "one\ntwo\nthree\nfour\n");
+}
+
 #[test]
 fn a_pipe_that_a_job_has_only_seen_or_has_closed_keeps_its_writer_waiting() {
     let said = as_natively(

@@ -147,7 +147,7 @@ impl Deputy {
                 let path = mirror.path(id);
                 mirror.note_denial(Denial::Write(path));
             }
-            ToHome::LeaveFifo(node) => self.change(|state| state.streams.fifos.leave(node)),
+            ToHome::LeaveFifo(node) => fifos::leave(self, node),
             ToHome::Unpassed => lock(&self.state).streams.has_unpassed = true,
             ToHome::Made(paths) => lock(&self.state).container.made = paths,
             ToHome::CacheIsFull => lock(&self.state).container.has_full_cache = true,

@@ -13,6 +13,7 @@ use sys::thread::lock;
 
 use super::parts::Deputy;
 use super::servers::Server;
+use super::state::State;
 use super::streams::HomeSide;
 use crate::shared::by_proc;
 use crate::shared::interfaces;
@@ -101,6 +102,18 @@ fn relay(deputy: &Arc<Deputy>, id: StreamId, socket: Socket, message: &ToHost) {
 pub(super) fn start(
     deputy: &Arc<Deputy>,
     id: StreamId,
+    end: (OwnedFd, Channel),
+    is_local: bool,
+    message: &ToHost,
+) -> Option<Arc<Stream>> {
+    start_within(deputy, &mut lock(&deputy.state), id, end, is_local, message)
+}
+
+/// The same for a caller that has locked the `state`.
+pub(super) fn start_within(
+    deputy: &Arc<Deputy>,
+    state: &mut State,
+    id: StreamId,
     (file, channel): (OwnedFd, Channel),
     is_local: bool,
     message: &ToHost,
@@ -109,7 +122,6 @@ pub(super) fn start(
         deputy: Arc::clone(deputy),
         is_local,
     });
-    let mut state = lock(&deputy.state);
     state.streams.connecting -= 1;
     // Under the lock, so that the stream exists when the host's first step comes.
     deputy.host.send(message);

@@ -1,6 +1,7 @@
 //! What the deputy's threads wait for. The parts share a lock, since every wait also ends with the loss of the host.
 
 pub(super) mod container;
+mod fifos;
 pub(super) mod jobs;
 mod link;
 mod log;

@@ -6,8 +6,8 @@
 
 use std::fs::File;
 use std::io;
-use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, TryRecvError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
@@ -39,13 +39,17 @@ const UNSHARED: OFlags = OFlags::NONBLOCK.union(OFlags::CLOEXEC);
 /// The way to the thread that follows the pipes.
 pub(super) struct Fifos {
     events: mpsc::Sender<Event>,
+    arrivals: Arrivals,
     processes: Arc<Processes>,
 }
 
-pub(super) struct Events(mpsc::Receiver<Event>);
+/// The openers that the follower has not seen yet. While this is locked, no other thread can begin to open a pipe.
+type Arrivals = Arc<Mutex<Vec<(NodeId, Opener)>>>;
+
+pub(super) struct Events(mpsc::Receiver<Event>, Arrivals);
 
 enum Event {
-    Opening(NodeId, Opener),
+    Arrival,
     /// Asks for a search, and is dropped after it.
     Search(#[expect(dead_code, reason = "its end is the answer")] mpsc::Sender<()>),
 }
@@ -88,6 +92,7 @@ struct Follower {
     files: Arc<Files>,
     questions: Arc<Questions>,
     network: Arc<Network>,
+    arrivals: Arrivals,
     open: HashMap<NodeId, Fifo>,
 }
 
@@ -117,7 +122,16 @@ impl Fifos {
     /// Returns the way, and the events for [`follow`].
     pub(super) fn new(processes: &Arc<Processes>) -> (Fifos, Events) {
         let ((events, inbox), processes) = (mpsc::channel(), Arc::clone(processes));
-        (Fifos { events, processes }, Events(inbox))
+        let arrivals = Arrivals::default();
+        let taken = Events(inbox, Arc::clone(&arrivals));
+        (
+            Fifos {
+                events,
+                arrivals,
+                processes,
+            },
+            taken,
+        )
     }
 
     /// Call it while a `thread` waits for the lookup of a named pipe.
@@ -132,8 +146,7 @@ impl Fifos {
         if let Some(call) = calls.map_while(|call| call).find(is_asleep)
             && let Some(reads) = opens_for_reading(&call)
         {
-            // The thread lasts as long as this process.
-            let _ = self.events.send(Event::Opening(
+            lock(&self.arrivals).push((
                 id,
                 Opener {
                     thread,
@@ -141,6 +154,8 @@ impl Fifos {
                     reads,
                 },
             ));
+            // The thread lasts as long as this process.
+            let _ = self.events.send(Event::Arrival);
         }
     }
 
@@ -165,6 +180,7 @@ pub(super) fn follow(
         files: Arc::clone(files),
         questions: Arc::clone(questions),
         network: Arc::clone(network),
+        arrivals: events.1,
         open: HashMap::default(),
     };
     threads::spawn("fifos", move || follower.run(&events.0))
@@ -178,13 +194,14 @@ impl Follower {
                 true => inbox.recv().map_err(RecvTimeoutError::from),
                 false => inbox.recv_timeout(next_search.saturating_duration_since(Instant::now())),
             };
+            for (id, opener) in std::mem::take(&mut *lock(&self.arrivals)) {
+                let openers = &mut self.open.entry(id).or_default().openers;
+                openers.retain(|other| other.thread != opener.thread);
+                openers.push(opener);
+            }
             match &event {
                 Err(RecvTimeoutError::Disconnected) => return,
-                Ok(Event::Opening(id, opener)) => {
-                    let openers = &mut self.open.entry(*id).or_default().openers;
-                    openers.retain(|other| other.thread != opener.thread);
-                    openers.push(opener.clone());
-                }
+                Ok(Event::Arrival) => {}
                 _ if self.open.is_empty() => {}
                 _ => {
                     let began = Instant::now();
@@ -219,14 +236,18 @@ impl Follower {
         if let Some(bridge) = &mut fifo.bridge {
             if let Stage::Asked(answer) = &bridge.stage {
                 match answer.try_recv() {
-                    Ok(Ok(stage)) => bridge.stage = stage,
+                    // Home may have answered before it has heard that the pipe is left.
+                    Ok(Ok(stage)) => {
+                        bridge.is_left &= !bridge.reads;
+                        bridge.stage = stage;
+                    }
                     Ok(Err(libc::ECANCELED)) => bridge.stage = Stage::Ended,
                     Ok(Err(_)) | Err(TryRecvError::Disconnected) => bridge.stage = Stage::Refused,
                     Err(TryRecvError::Empty) => {}
                 }
             }
-            if wanted != Some(bridge.reads) && !std::mem::replace(&mut bridge.is_left, true) {
-                self.files.home.send(&ToHome::LeaveFifo(id));
+            if wanted != Some(bridge.reads) && !bridge.is_left {
+                self.leave(id, bridge);
             }
             match &mut bridge.stage {
                 Stage::Asked(_) => {}
@@ -245,6 +266,19 @@ impl Follower {
             fifo.bridge = wanted.map(|reads| self.ask(id, reads, fifo.openers.clone()));
         }
         fifo.bridge.is_some()
+    }
+
+    /// Ends a `bridge`, unless a thread is about to open its pipe: that would take the end for the one of home's writer.
+    fn leave(&self, id: NodeId, bridge: &mut Bridge) {
+        let arrivals = lock(&self.arrivals);
+        if arrivals.iter().all(|(other, _)| *other != id) {
+            if let (Stage::Made(stream, _), true) = (&bridge.stage, bridge.reads) {
+                stream.conclude();
+                stream.hang_up();
+            }
+            bridge.is_left = true;
+            self.files.home.send(&ToHome::LeaveFifo(id));
+        }
     }
 
     fn ask(&self, id: NodeId, reads: bool, openers: Vec<Opener>) -> Bridge {

@@ -102,6 +102,8 @@ struct State {
     is_muted: bool,
     is_peeking: bool,
     must_stop_reading: bool,
+    /// Whether a read has met the end of the file.
+    is_exhausted: bool,
     queue: VecDeque<Flow>,
     queued_bytes: usize,
     /// Steps that have been queued, and those that have been carried out.
@@ -327,7 +329,7 @@ impl Stream {
         let _ = self.stop_writing.write(1);
     }
 
-    /// On the host, when no process is left: a connection takes no more bytes, even if its peer never closes it.
+    /// On the host, when no process has the file any more: it takes no more bytes, even if its peer never closes it.
     pub(crate) fn hang_up(&self) {
         self.descriptors()
             .iter()
@@ -344,9 +346,15 @@ impl Stream {
         has_ended && self.descriptors().is_empty()
     }
 
-    /// Waits until no more is read. Returns whether the other end has stopped that before the file has ended.
-    pub(crate) fn await_cut_off(&self) -> bool {
-        threads::wait(&self.changed, &self.state, |state| !state.is_reading).must_stop_reading
+    /// Whether no more will be read.
+    pub(crate) fn is_stopping(&self) -> bool {
+        let state = lock(&self.state);
+        state.must_stop_reading || state.is_exhausted
+    }
+
+    /// Waits until no more is read. Returns whether the file has ended, before the other end could cut it off.
+    pub(crate) fn await_exhaustion(&self) -> bool {
+        threads::wait(&self.changed, &self.state, |state| !state.is_reading).is_exhausted
     }
 
     /// Sends all that a process has written to this stand-in.
@@ -491,7 +499,10 @@ impl Stream {
                 Err(error)
                     if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
                 Err(_) => has_failed = true,
-                Ok(None) => break,
+                Ok(None) => {
+                    lock(&self.state).is_exhausted = true;
+                    break;
+                }
             }
         }
         let [events] = threads::poll(

@@ -1,13 +1,12 @@
 //! Home's ends of the container's streams: inherited files, connections and named pipes.
 
-use std::fs::File;
 use std::sync::Arc;
 
-use foldhash::{HashMap, HashSet};
-use replica::NodeId;
+use foldhash::HashMap;
 
+use super::fifos::Fifos;
 use crate::shared::sockets::Addresses;
-use crate::shared::stream::{self, Stream, peek};
+use crate::shared::stream::{self, Stream};
 use crate::shared::wire::{Flow, StreamId};
 
 /// Most connections of one container, those that are being made included.
@@ -27,25 +26,6 @@ pub(crate) struct Streams {
     pub(crate) has_unpassed: bool,
     pub(crate) addresses: Addresses,
     pub(crate) fifos: Fifos,
-}
-
-#[derive(Default)]
-pub(crate) struct Fifos {
-    /// Those whose other end a job waits for.
-    pub(crate) awaited: HashSet<NodeId>,
-    /// The readers that stand for those of jobs, also between two writers.
-    pub(crate) held: HashMap<NodeId, File>,
-}
-
-impl Fifos {
-    /// Closes a pipe that jobs have closed. If another writer has come meanwhile, the pipe is held for the next reader,
-    /// for which that writer would have waited natively.
-    pub(crate) fn leave(&mut self, node: NodeId) {
-        self.awaited.remove(&node);
-        if !self.held.get(&node).is_some_and(peek::has_writer) {
-            self.held.remove(&node);
-        }
-    }
 }
 
 impl Streams {
