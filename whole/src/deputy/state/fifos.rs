@@ -3,6 +3,7 @@
 //! A reader lets every writer's open(2) succeed, so it is closed before home hears of its job's end. And it reports a
 //! hang-up for ever once a writer has come and gone, so it is replaced whenever the jobs have been told of that.
 
+use std::collections::hash_map::Entry;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
@@ -55,16 +56,13 @@ impl Fifos {
                 writer => writer.map(Some),
             };
         }
-        if !self.readers.contains_key(&node) {
-            self.readers.insert(
-                node,
-                Reader {
-                    file: open(pipe, true)?,
-                    relay: None,
-                },
-            );
-        }
-        let Reader { file, relay } = &self.readers[&node];
+        let Reader { file, relay } = match self.readers.entry(node) {
+            Entry::Occupied(held) => held.into_mut(),
+            Entry::Vacant(place) => place.insert(Reader {
+                file: open(pipe, true)?,
+                relay: None,
+            }),
+        };
         let [events] = threads::poll(
             [Some((file.as_fd(), PollFlags::POLLIN))],
             Some(Duration::ZERO),
