@@ -213,6 +213,38 @@ END
     assert_eq!(said, "[1, 2]\nthere\nB\ndb\n");
 }
 
+/// Each case has what the task does to `old`, which is also named `alias`, and where it has its effects.
+#[test]
+fn a_file_of_home_stays_the_same_file_under_the_names_that_a_task_gives_it() {
+    let cases = [
+        ("os.link('old', 'new')", "there old new alias"),
+        ("os.rename('old', 'new')", "there new alias"),
+        (
+            "os.link('old', 'l'); os.remove('old'); os.rename('l', 'new'); open('old', 'x')",
+            "there new alias",
+        ),
+        (
+            "os.mkdir('d'); os.link('old', 'd/l'); os.rename('d', 'e'); os.link('e/l', 'new')",
+            "there old new alias",
+        ),
+        (
+            "os.link('old', 'new'); os.rename('new', 'alias')",
+            "home old new alias",
+        ),
+        (
+            "os.chmod('old', 0o700); assert os.access('alias', os.X_OK) or where == 'there'",
+            "home old alias",
+        ),
+    ];
+    for (does, expected) in cases {
+        let said = printed(&format!(
+            r#"echo old > old; ln old alias; exec 5< old; export Y="{does}; print(where)"
+            echo $(job 'X=$Y ./task' 5<&-; for name in old new alias; do [ $name -ef /dev/fd/5 ] && echo $name; done)"#
+        ));
+        assert_eq!(said.trim(), expected, "{does}");
+    }
+}
+
 #[test]
 fn the_descriptors_of_a_task_keep_their_kinds_and_offsets() {
     let said = printed(

@@ -6,6 +6,7 @@
 mod calls;
 mod changes;
 mod held;
+mod layers;
 mod pace;
 mod view;
 
@@ -195,7 +196,7 @@ fn supervise(
             }
         }
         if pace.until_sample().is_zero() {
-            let written = descriptors.check()? + judge.view.written_bytes()?;
+            let written = descriptors.check()? + judge.view.layers.written_bytes()?;
             pace.sample(written, written > 0 || judge.view.has_changes())?;
         }
     };
@@ -211,7 +212,7 @@ fn supervise(
     }
     let (observed, touched) = judge.view.conclude();
     let (files, streams) = descriptors.conclude()?;
-    let mut plan = Plan::of(touched, files)?;
+    let mut plan = Plan::of(&judge.view.layers, touched, files)?;
     let (output, held): (Vec<_>, Vec<_>) = streams.into_iter().unzip();
     pace::check_size(plan.steps.iter().chain(&output).map(|it| it.bytes()).sum())?;
     plan.contents.extend(held);

@@ -357,17 +357,13 @@ impl<'a> Judge<'a> {
             Found::Name(_, None) => Ok(()),
             Found::Name(from, Some(Kind::Directory)) if view.is_of_home(&from) => call.refuse(),
             Found::Name(from, kind) => {
-                view.check_move(&from, &to)?;
+                view.prepare_move(&from, &to)?;
                 if kind == Some(Kind::Directory) {
                     view.check_directory(&to, true)
                         .and_then(|()| view.list(&to))?;
                 }
                 view.rename(&to, true)?;
-                if removes {
-                    view.rename(&from, false)
-                } else {
-                    view.change(&from)
-                }
+                removes.then(|| view.rename(&from, false)).unwrap_or(Ok(()))
             }
             Found::Other => view.rename(&to, true),
         }

@@ -8,18 +8,17 @@ use std::ffi::OsString;
 use std::fs::{self, File, Metadata};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use foldhash::HashMap;
 use node::api::task::Dropped;
 use replica::Time;
 
+use super::layers::{Id, Layers, id};
 use crate::shared::entries::{ctime, mtime};
 use crate::shared::transaction::{Stamp, Step};
 
-/// The device and the inode number of a file.
-type Id = (u64, u64);
 /// A step for an inherited file, with its time and its bytes.
 pub(super) type Timed = (Time, Step, Option<Content>);
 
@@ -46,15 +45,17 @@ pub(super) struct Touch {
 
 /// A file of home.
 pub(super) struct Original {
-    /// It follows the file into the upper layer, and to other names.
-    file: File,
+    /// It changes when the file is copied up.
+    id: Option<Id>,
+    /// Whether the name is sure to have this file until the next call on the name.
+    is_kept: bool,
     /// Its path and its attributes in the replica.
     lower: PathBuf,
     before: Metadata,
 }
 
-#[derive(Default)]
-pub(super) struct Plan {
+pub(super) struct Plan<'a> {
+    layers: &'a Layers,
     pub(super) steps: Vec<Step>,
     pub(super) contents: Vec<Content>,
     touched: BTreeMap<PathBuf, Touch>,
@@ -64,10 +65,6 @@ pub(super) struct Plan {
     draft: Option<(PathBuf, PathBuf)>,
     /// The directories that get their attributes in the end, with those that home has.
     directories: Vec<(PathBuf, Metadata, Option<Metadata>)>,
-}
-
-fn id(meta: &Metadata) -> Id {
-    (meta.dev(), meta.ino())
 }
 
 pub(super) fn refuse<T>(verb: &str, path: &Path) -> Result<T, Dropped> {
@@ -85,41 +82,55 @@ impl Content {
 }
 
 impl Original {
-    pub(super) fn hold(path: &Path, lower: PathBuf) -> io::Result<Original> {
-        let flags = libc::O_PATH | libc::O_NOFOLLOW;
-        let file = File::options().read(true).custom_flags(flags).open(path)?;
+    pub(super) fn of(lower: PathBuf) -> io::Result<Original> {
         Ok(Original {
-            file,
+            id: None,
+            is_kept: true,
             before: fs::symlink_metadata(&lower)?,
             lower,
         })
     }
 
-    fn id(&self) -> Option<Id> {
-        self.file.metadata().ok().as_ref().map(id)
+    /// Takes in what its name has `now`, before a call that `keeps` the file there or may not.
+    pub(super) fn follow(&mut self, now: Option<&Metadata>, keeps: bool) {
+        if self.is_kept {
+            self.id = now.map(id);
+        }
+        self.is_kept = keeps && self.id == now.map(id);
     }
 }
 
 impl Touch {
     /// Whether the name still has home's file.
     fn is_same(&self) -> bool {
-        (self.original.as_ref()).is_some_and(|it| it.id() == self.now.as_ref().map(id))
+        (self.original.as_ref()).is_some_and(|it| it.id == self.now.as_ref().map(id))
     }
 }
 
-impl Plan {
+impl<'a> Plan<'a> {
     /// Returns the steps for the `touched` names, with those for `inherited` files among them.
     pub(super) fn of(
+        layers: &'a Layers,
         touched: BTreeMap<PathBuf, Touch>,
         inherited: Vec<Timed>,
-    ) -> Result<Plan, Dropped> {
-        let (mut plan, mut order) = (Plan::default(), Vec::new());
+    ) -> Result<Plan<'a>, Dropped> {
+        let mut plan = Plan {
+            layers,
+            steps: Vec::new(),
+            contents: Vec::new(),
+            touched: BTreeMap::new(),
+            places: HashMap::default(),
+            draft: None,
+            directories: Vec::new(),
+        };
+        let mut order = Vec::new();
         for (path, mut touch) in touched {
             let is_gone = |above| {
                 (plan.touched.get(above))
                     .is_some_and(|it| !it.now.as_ref().is_some_and(Metadata::is_dir))
             };
-            touch.now = fs::symlink_metadata(&path)
+            touch.now = layers
+                .status(&path)
                 .ok()
                 .filter(|_| !path.ancestors().any(is_gone));
             // A directory changes with each of its names, and a file with each of its links.
@@ -128,13 +139,10 @@ impl Plan {
                 .as_ref()
                 .filter(|it| it.is_file() && !touch.is_moved);
             let time = written.map_or(touch.at, |it| ctime(it).max(touch.at));
-            (plan.places).extend(
-                touch
-                    .original
-                    .as_ref()
-                    .and_then(Original::id)
-                    .map(|id| (id, Some(path.clone()))),
-            );
+            if let Some(original) = &mut touch.original {
+                original.follow(touch.now.as_ref(), true);
+                (plan.places).extend(original.id.map(|id| (id, Some(path.clone()))));
+            }
             order.push((time, Ok(path.clone())));
             plan.touched.insert(path, touch);
         }
@@ -235,7 +243,7 @@ impl Plan {
             .take_while(|(it, _)| it.starts_with(path));
         let all = Vec::from_iter(all.filter_map(|(path, it)| Some((path, it.original.take()?))));
         for (path, original) in all.into_iter().rev() {
-            self.places.extend(original.id().map(|id| (id, None)));
+            self.places.extend(original.id.map(|id| (id, None)));
             self.steps
                 .extend(removes.then(|| Step::Remove(path.into())));
         }
@@ -261,8 +269,8 @@ impl Plan {
                 self.directories.push((path.to_owned(), now.clone(), None));
                 if self.draft.is_some() {
                     for entry in fs::read_dir(path)? {
-                        let entry = entry?;
-                        self.build(&entry.path(), &entry.metadata()?)?;
+                        let path = entry?.path();
+                        self.build(&path, &self.layers.status(&path)?)?;
                     }
                 }
             }
@@ -286,13 +294,15 @@ impl Plan {
         let before = &original.before;
         let is_copied = ctime(now) != ctime(before);
         let is_alike = Stamp::of(now) == Stamp::of(before);
-        if now.is_file()
+        let is_written = now.is_file()
             && is_copied
-            && !(is_alike && fs::read(path)? == fs::read(&original.lower)?)
-        {
-            if before.nlink() > 1 || before.mode() & libc::S_IWUSR == 0 {
-                return refuse("writes a file that is read-only or has other names:", path);
-            }
+            && !(is_alike && fs::read(path)? == fs::read(&original.lower)?);
+        let is_changed = is_written || !is_alike || now.mode() != before.mode();
+        if is_changed && !now.is_dir() && before.nlink() > 1 {
+            return refuse("changes a file that has other names:", path);
+        } else if is_written && before.mode() & libc::S_IWUSR == 0 {
+            return refuse("writes a file that is read-only:", path);
+        } else if is_written {
             self.steps.push(Step::Rewrite(self.at(path), now.len()));
             self.contents.push(Content::File(path.to_owned()));
             self.give_times(path, now);

@@ -12,17 +12,16 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 use foldhash::HashMap;
-use nix::mount::{MsFlags, mount};
-use nix::sys::statvfs::fstatvfs;
 use node::api::task::Dropped;
 use replica::{Kind, Time};
 use rustix::fs::{AtFlags, CWD};
 
 use super::changes::{Original, Touch, refuse};
+use super::layers::{Id, Layers, id};
 use crate::host::container::root;
-use crate::shared::entries::ctime;
+use crate::shared::entries::{ctime, mtime};
 use crate::shared::transaction::{self, Access, Observation, Stamp};
-use crate::shared::{by_proc, clock, locate};
+use crate::shared::{clock, locate};
 
 /// As in the kernel.
 const LINKS_MAX: u32 = 40;
@@ -62,13 +61,11 @@ pub(super) enum Found {
 pub(super) struct View {
     names: HashMap<OsString, Name>,
     touched: BTreeMap<PathBuf, Touch>,
-    /// The covered directories, each with the replica's.
-    covers: Vec<(PathBuf, File)>,
+    pub(super) layers: Layers,
+    /// For the copy of each of home's files that has been linked or renamed, the replica's file.
+    copies: HashMap<Id, Id>,
     /// The options of the container's mounts, by their points.
     mounts: HashMap<PathBuf, String>,
-    /// The file system of the upper layers, and whether an overlay can mark directories there: since Linux 6.6.
-    memory: File,
-    has_marks: bool,
     user: u32,
     began: Time,
 }
@@ -89,17 +86,8 @@ fn is_own(path: &Path, meta: &Metadata, user: u32) -> bool {
 }
 
 impl View {
-    /// Mounts the `/proc` of this process's namespace, and hides the upper layers below that.
     pub(super) fn new(began: Time) -> io::Result<View> {
-        let (flags, mounts) = (
-            root::like("/proc"),
-            sys::proc_text::mountinfo::own().into_iter(),
-        );
-        root::mount_new("tmpfs", "/proc", MsFlags::empty(), "size=1024g,nr_inodes=0")?;
-        let memory = File::open("/proc")?;
-        root::mount_new("proc", "/proc", flags, "")?;
-        let mark =
-            rustix::fs::fsetxattr(&memory, "user.mark", b"", rustix::fs::XattrFlags::empty());
+        let mounts = sys::proc_text::mountinfo::own().into_iter();
         let (top, user) = (fs::metadata("/")?, sys::process::ids().uid);
         let root = Name {
             observed: Observation {
@@ -112,10 +100,9 @@ impl View {
         Ok(View {
             names: HashMap::from_iter([("/".into(), root)]),
             touched: BTreeMap::new(),
-            covers: vec![("/".into(), locate("/")?)],
+            layers: Layers::new()?,
+            copies: HashMap::default(),
             mounts: mounts.map(|it| (it.point, it.options)).collect(),
-            memory,
-            has_marks: mark.is_ok(),
             user,
             began,
         })
@@ -123,42 +110,6 @@ impl View {
 
     pub(super) fn has_changes(&self) -> bool {
         !self.touched.is_empty()
-    }
-
-    pub(super) fn written_bytes(&self) -> io::Result<u64> {
-        let room = fstatvfs(&self.memory)?;
-        Ok((room.blocks() - room.blocks_free()) * room.block_size())
-    }
-
-    /// Returns the path that leads past the overlay with the index `cover`.
-    fn lower(&self, cover: usize, path: &Path) -> PathBuf {
-        let (top, directory) = &self.covers[cover];
-        match path.strip_prefix(top) {
-            Ok(rest) if cover > 0 => by_proc(directory).join(".").join(rest),
-            _ => path.to_owned(),
-        }
-    }
-
-    fn cover(
-        &mut self,
-        path: &Path,
-        lower: File,
-        meta: &Metadata,
-        is_noexec: bool,
-    ) -> io::Result<()> {
-        let layer = |name| by_proc(&self.memory).join(format!("{name}{}", self.covers.len()));
-        let [upper, work] = ["upper", "work"].map(layer);
-        fs::create_dir(&upper).and_then(|()| fs::create_dir(&work))?;
-        fs::set_permissions(&upper, meta.permissions())?;
-        File::open(&upper)?.set_modified(meta.modified()?)?;
-        let [below, upper, work] =
-            [by_proc(&lower), upper, work].map(|it| it.display().to_string());
-        let options = format!("lowerdir={below},upperdir={upper},workdir={work},userxattr,xino=on");
-        let mut flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-        flags.set(MsFlags::MS_NOEXEC, is_noexec);
-        mount(Some("task"), path, Some("overlay"), flags, Some(&*options))?;
-        self.covers.push((path.to_owned(), lower));
-        Ok(())
     }
 
     /// Looks a name up in the replica. Its directory has been looked up.
@@ -181,7 +132,7 @@ impl View {
                 ..name
             });
         }
-        let lower = self.lower(name.cover, path);
+        let lower = self.layers.lower(name.cover, path);
         name.is_changeable = above.is_own;
         let meta = match fs::symlink_metadata(&lower) {
             Ok(meta) => meta,
@@ -215,8 +166,9 @@ impl View {
             options.is_some_and(|all| all.split(',').any(|it| it == option))
         };
         if !name.is_covered && name.is_own && meta.is_dir() && has_option("rw") {
-            (name.cover, name.is_covered) = (self.covers.len(), true);
-            self.cover(path, locate(&lower)?, &meta, has_option("noexec"))?;
+            let is_noexec = has_option("noexec");
+            name.cover = self.layers.cover(path, locate(&lower)?, &meta, is_noexec)?;
+            name.is_covered = true;
         } else if is_hidden {
             root::bind(&lower, path).map_err(io::Error::from)?;
         }
@@ -360,7 +312,7 @@ impl View {
                 if std::mem::take(&mut name.is_fresh) {
                     let cover = name.cover;
                     self.name(&path).observed.digest =
-                        transaction::digest(&self.lower(cover, &path)).ok();
+                        transaction::digest(&self.layers.lower(cover, &path)).ok();
                 }
                 if writes { self.change(&path) } else { Ok(()) }
             }
@@ -419,7 +371,7 @@ impl View {
     pub(super) fn change(&mut self, path: &Path) -> Result<(), Dropped> {
         self.check_covered(path)?;
         if self.is_covered(path) {
-            self.touch(path)?;
+            self.touch(path, true)?;
         }
         Ok(())
     }
@@ -433,44 +385,51 @@ impl View {
         if is_covered && (name.cover != cover || !name.is_covered) {
             return refuse("removes", path);
         } else if is_covered {
-            self.touch(path)?.is_moved |= is_moved;
+            self.touch(path, false)?.is_moved |= is_moved;
         }
         Ok(())
     }
 
-    fn touch(&mut self, path: &Path) -> io::Result<&mut Touch> {
+    /// Notes a call on a name. Unless the call `keeps` the name's file, it may give the name to another file.
+    fn touch(&mut self, path: &Path, keeps: bool) -> io::Result<&mut Touch> {
         let name = self.name(path);
         let (cover, is_first) = (name.cover, !std::mem::replace(&mut name.is_touched, true));
         let original = (is_first && self.is_of_home(path))
-            .then(|| Original::hold(path, self.lower(cover, path)));
+            .then(|| Original::of(self.layers.lower(cover, path)));
         let touch = self.touched.entry(path.to_owned()).or_default();
         touch.original = touch.original.take().or(original.transpose()?);
+        if let Some(original) = &mut touch.original {
+            original.follow(self.layers.status(path).ok().as_ref(), keeps);
+        }
         touch.at = clock::now();
         Ok(touch)
     }
 
     /// Checks that the overlay can make a directory at a name, which it may have to mark.
     pub(super) fn check_directory(&self, path: &Path, is_moved: bool) -> Result<(), Dropped> {
-        match self.has_marks || !is_moved && !self.is_of_home(path) {
+        match self.layers.has_marks || !is_moved && !self.is_of_home(path) {
             true => Ok(()),
             false => refuse("needs Linux 6.6 on its host, for the directory", path),
         }
     }
 
-    /// Checks that link(2) or rename(2) between two names works as at home.
-    pub(super) fn check_move(&mut self, from: &Path, to: &Path) -> Result<(), Dropped> {
-        let id = |path| {
-            fs::symlink_metadata(path)
-                .map(|it| (it.dev(), it.ino()))
-                .ok()
-        };
-        match self.is_covered(from)
-            && self.name(from).cover == self.name(to).cover
-            && id(from) != id(to)
-        {
-            true => Ok(()),
-            false => refuse("links or renames", from),
+    /// Prepares for link(2) or rename(2) of a file, which is copied up here so that its copy is known.
+    pub(super) fn prepare_move(&mut self, from: &Path, to: &Path) -> Result<(), Dropped> {
+        let origin = |meta: &Metadata| self.copies.get(&id(meta)).copied().unwrap_or(id(meta));
+        let (before, taken) = (self.layers.status(from)?, self.layers.status(to));
+        let (origin, taken) = (origin(&before), taken.as_ref().ok().map(origin));
+        let is_across = self.name(from).cover != self.name(to).cover;
+        if !self.is_covered(from) || is_across || taken == Some(origin) {
+            return refuse("links or renames", from);
         }
+        self.touch(from, true)?;
+        if self.is_of_home(from) {
+            let times = clock::timestamps(None, Some(mtime(&before)));
+            rustix::fs::utimensat(CWD, from, &times, AtFlags::SYMLINK_NOFOLLOW)
+                .map_err(io::Error::from)?;
+            self.copies.insert(id(&self.layers.status(from)?), origin);
+        }
+        Ok(())
     }
 
     /// The task depends on all names in a directory.
@@ -481,7 +440,8 @@ impl View {
             && observed.digest.is_none()
             && observed.stamp.is_some_and(|it| it.kind == Kind::Directory)
         {
-            self.name(path).observed.digest = Some(transaction::digest(&self.lower(cover, path))?);
+            self.name(path).observed.digest =
+                Some(transaction::digest(&self.layers.lower(cover, path))?);
         }
         Ok(())
     }
