@@ -363,7 +363,10 @@ impl<'a> Judge<'a> {
                         .and_then(|()| view.list(&to))?;
                 }
                 view.rename(&to, true)?;
-                removes.then(|| view.rename(&from, false)).unwrap_or(Ok(()))
+                if removes {
+                    view.rename(&from, false)?;
+                }
+                Ok(())
             }
             Found::Other => view.rename(&to, true),
         }
