@@ -23,7 +23,7 @@ pub(crate) struct Confined {
 
 impl Confined {
     /// Begins to answer the calls that the job's filter notifies. `None`: the job is not confined.
-    pub(crate) fn start(setup: &Setup) -> anyhow::Result<Option<Confined>> {
+    pub(crate) fn start(setup: &Setup) -> anyhow::Result<Option<Arc<Confined>>> {
         let Some(job) = &setup.confinement else {
             return Ok(None);
         };
@@ -33,11 +33,16 @@ impl Confined {
         sys::confinement::add_filter_of_job();
         let serving = Arc::clone(&supervisor);
         sys::thread::spawn("confine", sys::thread::STACK_BYTES, move || serving.run())?;
-        Ok(Some(Confined {
+        if setup.tasks.is_some() {
+            supervisor.admit_to_socket(node::api::job::socket_name(
+                std::process::id().cast_signed(),
+            ));
+        }
+        Ok(Some(Arc::new(Confined {
             supervisor,
             broker: Mutex::new(take(job.broker)?.into()),
             errors: Mutex::new(user_message::standard_error(target).ok()),
-        }))
+        })))
     }
 
     /// Tells the user what was denied, once, if it `matters`: programs try much that they can do without.

@@ -64,7 +64,7 @@ pub(crate) struct Job {
     /// Setup from mosexec.
     pub(crate) setup: Arc<Setup>,
     /// `None`: it is not confined.
-    pub(crate) confined: Option<Confined>,
+    pub(crate) confined: Option<Arc<Confined>>,
     /// Time of its start.
     pub(crate) began: Instant,
     /// Nodes on which its programs may run besides home.
@@ -136,7 +136,7 @@ impl Job {
         setup: Setup,
         bell: Bell,
         refusal: Option<Reason>,
-        confined: Option<Confined>,
+        confined: Option<Arc<Confined>>,
         attend: Attend,
     ) -> Job {
         let inbox = Arc::new(Inbox::new(bell));

@@ -50,7 +50,7 @@ const NOT_FOR_CONTAINERS: [&str; 18] = [
 /// Further ones for a whole job, which has one host.
 const NOT_FOR_WHOLE: [&str; 4] = ["slurm", "spare_home", "allowed", "timeline"];
 /// The same for tasks, whose job stays at home and chooses their hosts.
-const NOT_FOR_TASKS: [&str; 3] = ["whole", "on", "confine"];
+const NOT_FOR_TASKS: [&str; 2] = ["whole", "on"];
 /// The same for a detached job, which has a container of its own and no mosexec at its end.
 const NOT_FOR_DETACHED: [&str; 7] = [
     "confine", "or_home", "fetch", "discard", "linger", "report", "stats",

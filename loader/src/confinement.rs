@@ -9,7 +9,7 @@ use anyhow::Context;
 use confine::grants::Grant;
 use confine::own_shm::SHM;
 use confine::{broker, domain, grants};
-use node::api::job_setup::{Confinement, Right};
+use node::api::job_setup::{Confined, Confinement, Right};
 use node::config_file::Allow;
 use sys::{orphan, process};
 
@@ -64,6 +64,11 @@ pub(crate) fn begin(
 ) -> anyhow::Result<(Confinement, UnixStream)> {
     let here = working_directory()?;
     let (mut all, net) = wanted(args, &here)?;
+    let programs = proxy.parent().unwrap_or(proxy);
+    if args.tasks {
+        // It stands for each task.
+        all.push(grants::of(&programs.join("mosexec"), Right::Read)?);
+    }
     let mut of_proxy = vec![grants::of(proxy, Right::Read)?];
     if let Some(stats) = stats.filter(|path| path.as_os_str() != "-") {
         File::options()
@@ -82,9 +87,16 @@ pub(crate) fn begin(
         .then(|| broker::make_directory(SHM.as_ref()).ok())
         .flatten();
     let own = Vec::from_iter([tmp.clone()].into_iter().chain(shm.clone()));
-    let socket = start_broker(proxy.parent().unwrap_or(proxy), &own)
-        .inspect_err(|_| own.iter().for_each(|path| _ = fs::remove_dir(path)))?;
-    all.extend(own.into_iter().map(|path| (path.into(), Right::All)));
+    all.extend(own.iter().map(|path| (path.into(), Right::All)));
+    let socket = start_broker(
+        programs,
+        &Confined {
+            grants: all.clone(),
+            net,
+        },
+        &own,
+    )
+    .inspect_err(|_| own.iter().for_each(|path| _ = fs::remove_dir(path)))?;
     // What other jobs have used stays out of reach.
     let cache = node::cache::of_user()
         .and_then(|cache| node::cache::private_directory(cache.join("confined")));
@@ -105,7 +117,11 @@ pub(crate) fn begin(
     Ok((confinement, socket))
 }
 
-fn start_broker(programs: &Path, directories: &[PathBuf]) -> anyhow::Result<UnixStream> {
+fn start_broker(
+    programs: &Path,
+    job: &Confined,
+    directories: &[PathBuf],
+) -> anyhow::Result<UnixStream> {
     let (ours, theirs) = UnixStream::pair().context("make a socket to the broker")?;
     let serve = || {
         let prepared = process::detach(false).and_then(|()| process::place(theirs.as_fd(), SOCKET));
@@ -113,7 +129,7 @@ fn start_broker(programs: &Path, directories: &[PathBuf]) -> anyhow::Result<Unix
         let Some(socket) = prepared.ok().and_then(|()| process::inherited(SOCKET)) else {
             return 1;
         };
-        broker::serve(&socket.into(), programs, directories);
+        broker::serve(&socket.into(), programs, job, directories);
         0
     };
     orphan::fork(serve).context("start the broker")?;

@@ -1,7 +1,7 @@
 //! `--whole`: this process stays what it is, and stands for the command.
 
 use anyhow::{Context, ensure};
-use node::api::job_setup::Right;
+use node::api::job_setup::{Confined, Right};
 use node::api::task::{self, Role};
 use node::project::{self, Project};
 use node::{bring, there};
@@ -71,12 +71,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Ran> {
     }
 }
 
-fn confined(args: &Args) -> anyhow::Result<whole::Confined> {
+fn confined(args: &Args) -> anyhow::Result<Confined> {
     confine::domain::check()?;
     let (mut grants, net) = confinement::wanted(args, &confinement::working_directory()?)?;
     // Files for output reach the job as pipes.
     grants.retain(|(_, right)| *right != Right::Write);
-    Ok(whole::Confined { grants, net })
+    Ok(Confined { grants, net })
 }
 
 /// Runs the deputy of a container or the reconnector of a detached job, if this program has been started as that.

@@ -18,13 +18,13 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
+use node::api::job_setup::Confined;
 use protocol::messages::supervisor_setup::Borrowed;
 use sys::limits;
 
 use crate::shared::detached::DetachedJob;
 use crate::shared::job::{Spec, Work};
 use crate::shared::requests::Reply;
-use crate::shared::setup::Confined;
 use crate::shared::untold;
 use crate::shared::workers::add_workers;
 pub use hosts::Wanted;

@@ -34,7 +34,7 @@ pub use protocol::messages::supervisor_setup::Borrowed;
 pub use shared::detached::{DetachedJob, check_name, detached_jobs};
 pub use shared::job::Work;
 pub use shared::requests::{Container, Description, containers};
-pub use shared::setup::{Confined, DEPUTY, RECONNECTOR};
+pub use shared::setup::{DEPUTY, RECONNECTOR};
 
 pub use client::detached::{collect::attach, detach, reconnect};
 pub use client::tasks::{keep, stand_for};

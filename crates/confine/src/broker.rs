@@ -1,18 +1,21 @@
 //! The broker: the one process of a confined job that is outside of its domains.
 //!
-//! It starts the runtimes on this machine, since Landlock would forbid their mounts, and removes the job's own directories when
-//! the home proxy has ended in any way.
+//! It starts the runtimes on this machine, since Landlock would forbid their mounts, and the keepers of tasks. It
+//! removes the job's own directories when the home proxy has ended in any way.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use node::api::job_setup::Confined;
+use node::api::task::Keeper;
 use protocol::messages::supervisor_setup::RuntimeSetup;
+use serde::{Deserialize, Serialize};
 use sys::fdpass;
 
 use crate::caller::link_to;
@@ -45,9 +48,18 @@ pub fn make_directory(parent: &Path) -> anyhow::Result<PathBuf> {
         .keep())
 }
 
-/// Serves the home proxy at the other end of `socket`, and then removes these `directories`.
-pub fn serve(socket: &UnixStream, programs: &Path, directories: &[PathBuf]) {
-    keep_while(directories, || start_runtimes(socket, programs));
+/// A process that the home proxy needs outside.
+#[derive(Serialize, Deserialize)]
+pub enum Wanted {
+    /// It comes with its standard error.
+    Runtime(Box<RuntimeSetup>),
+    /// It comes with its standard streams.
+    Keeper(Box<Keeper>),
+}
+
+/// Serves the home proxy of a `job` at the other end of `socket`, and then removes these `directories`.
+pub fn serve(socket: &UnixStream, programs: &Path, job: &Confined, directories: &[PathBuf]) {
+    keep_while(directories, || start_each(socket, programs, job));
 }
 
 /// Keeps a job's own `directories` while `work` runs, and then removes them.
@@ -60,19 +72,24 @@ pub fn keep_while(directories: &[PathBuf], work: impl FnOnce()) {
     }
 }
 
-fn start_runtimes(socket: &UnixStream, programs: &Path) {
+fn start_each(socket: &UnixStream, programs: &Path, job: &Confined) {
+    let start = |line: &str| match serde_json::from_str(line)? {
+        Wanted::Runtime(setup) => {
+            let (child, log) = node::supervisor_process::start(programs, &setup)?;
+            anyhow::Ok((child, Vec::from_iter(log.map(OwnedFd::from))))
+        }
+        Wanted::Keeper(mut keeper) => {
+            // No later job has this one's directories.
+            (keeper.confined, keeper.linger) = (Some(job.clone()), Duration::ZERO);
+            Ok(keeper.start(programs)?)
+        }
+    };
     for line in BufReader::new(socket).lines().map_while(Result::ok) {
-        let started = serde_json::from_str(&line)
-            .map_err(anyhow::Error::from)
-            .and_then(|setup| node::supervisor_process::start(programs, &setup));
         // Both fail if the home proxy has ended.
-        let _ = match started {
-            Ok((mut child, log)) => {
-                let sent = fdpass::send(
-                    socket.as_fd(),
-                    &child.id().to_ne_bytes(),
-                    &Vec::from_iter(log.as_ref().map(AsFd::as_fd)),
-                );
+        let _ = match start(&line) {
+            Ok((mut child, files)) => {
+                let files = Vec::from_iter(files.iter().map(AsFd::as_fd));
+                let sent = fdpass::send(socket.as_fd(), &child.id().to_ne_bytes(), &files);
                 sys::thread::spawn("reaper", sys::thread::SMALL_STACK_BYTES, move || {
                     _ = child.wait()
                 })
@@ -83,20 +100,17 @@ fn start_runtimes(socket: &UnixStream, programs: &Path) {
     }
 }
 
-/// Has the broker behind `socket` start a runtime. Returns its pid and its standard error.
+/// Has the broker behind `socket` start a process. Returns its pid and its streams.
 ///
 /// # Errors
 /// The broker's.
-pub fn start_runtime(mut socket: &UnixStream, setup: &RuntimeSetup) -> anyhow::Result<(u32, File)> {
-    socket.write_all(format!("{}\n", serde_json::to_string(setup)?).as_bytes())?;
+pub fn start(mut socket: &UnixStream, wanted: &Wanted) -> anyhow::Result<(u32, Vec<OwnedFd>)> {
+    socket.write_all(format!("{}\n", serde_json::to_string(wanted)?).as_bytes())?;
     let mut said = [0; 1024];
-    let (bytes, mut log) = fdpass::receive(socket.as_fd(), &mut said)?;
-    match (said.first_chunk(), log.pop()) {
-        (Some(pid), Some(log)) => Ok((u32::from_ne_bytes(*pid), log.into())),
-        _ => bail!(
-            "start a runtime: {}",
-            String::from_utf8_lossy(&said[..bytes])
-        ),
+    let (bytes, files) = fdpass::receive(socket.as_fd(), &mut said)?;
+    match said.first_chunk().filter(|_| !files.is_empty()) {
+        Some(pid) => Ok((u32::from_ne_bytes(*pid), files)),
+        None => bail!("{}", String::from_utf8_lossy(&said[..bytes])),
     }
 }
 

@@ -6,16 +6,19 @@
 use std::collections::HashMap;
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::FileTypeExt;
+use std::os::unix::net::{SocketAddr, UnixStream};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, Weak};
 
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl, open};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::{Mode, umask};
+use node::api::door;
 use node::api::job_setup::{Confinement, Right};
 use sys::seccomp::{Listener, Notification};
 use sys::thread::lock;
@@ -39,12 +42,23 @@ pub struct Supervisor {
     denials: Mutex<Denials>,
     /// Files of the home proxy that a deputy's thread is about to open, by its id.
     loans: Mutex<HashMap<i32, File>>,
+    doors: Mutex<HashMap<PathBuf, Door>>,
+}
+
+/// What the open of a path gives the job, beyond its domain.
+enum Door {
+    /// A connection to the socket with this abstract name.
+    Socket(String),
+    /// A file of the home proxy, for reading.
+    File(Weak<File>),
 }
 
 enum Answer {
     Proceed,
     Done,
     Open(Opening),
+    Connect(String),
+    File(Arc<File>),
 }
 
 /// An open that the supervisor makes instead of the caller.
@@ -71,6 +85,7 @@ impl Supervisor {
             has_inner_domain: AtomicBool::new(false),
             denials: Mutex::default(),
             loans: Mutex::default(),
+            doors: Mutex::default(),
         }
     }
 
@@ -88,6 +103,17 @@ impl Supervisor {
         let opened = open();
         lock(&self.loans).remove(&tid);
         opened
+    }
+
+    /// Lets the job pass the [door] of the socket with this abstract `name`.
+    pub fn admit_to_socket(&self, name: String) {
+        lock(&self.doors).insert(door::path(&name), Door::Socket(name));
+    }
+
+    /// Lets the job open `file` for reading by its name in this process's `/proc/PID/fd`, until it is closed here.
+    pub fn admit_to_file(&self, file: &Arc<File>) {
+        let path = format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
+        lock(&self.doors).insert(path.into(), Door::File(Arc::downgrade(file)));
     }
 
     /// Returns lines that tell the user what has been denied, and how to allow it.
@@ -134,6 +160,12 @@ impl Supervisor {
         let sent = answer.and_then(|answer| match answer {
             Answer::Proceed => self.listener.proceed(id),
             Answer::Done => self.listener.answer(id, 0),
+            Answer::Connect(name) => {
+                let socket = UnixStream::connect_addr(&SocketAddr::from_abstract_name(name)?)?;
+                self.listener
+                    .answer_with(id, socket.as_fd(), libc::O_CLOEXEC)
+            }
+            Answer::File(file) => self.listener.answer_with(id, file.as_fd(), libc::O_CLOEXEC),
             // Neither a FIFO nor a lease may block the supervisor: its holder may have to make calls.
             Answer::Open(opening) => match self.open(id, &opening, OFlag::O_NONBLOCK) {
                 Err(error)
@@ -273,6 +305,11 @@ impl Call<'_> {
             && flags & libc::O_ACCMODE == libc::O_RDONLY
         {
             return Some(instead(link_to(lent), OFlag::empty(), Mode::empty()));
+        }
+        match lock(&self.of.doors).get(&path) {
+            Some(Door::Socket(name)) => return Some(Ok(Answer::Connect(name.clone()))),
+            Some(Door::File(file)) => return file.upgrade().map(Answer::File).map(Ok),
+            None => {}
         }
         // tmpfile(3) ignores TMPDIR.
         let is_nameless = path == Path::new("/tmp") && flags & libc::O_TMPFILE == libc::O_TMPFILE;

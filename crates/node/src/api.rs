@@ -1,6 +1,7 @@
 //! Requests between programs of one node: tools, jobs and the node daemon.
 
 pub mod daemon;
+pub mod door;
 pub mod job;
 pub mod job_daemon;
 pub mod job_setup;

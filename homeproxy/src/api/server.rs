@@ -91,7 +91,11 @@ fn serve(job: &Arc<Job>, saver: &Saver, mut stream: UnixStream) -> anyhow::Resul
     let is_unknown = job.setup.keeps_ids && peer.pid() == 0 && peer.uid() == NOBODY;
     let is_stranger = peer.uid() != own && peer.uid() != 0 || is_unknown;
     let mut held = None;
+    let is_by_door = peer.pid().cast_unsigned() == std::process::id();
     let answer: Result<Reply, String> = match serde_json::from_str(&line) {
+        Ok(request) if is_by_door && !matches!(request, Request::Task(..)) => {
+            Err("a confined job cannot use tools on itself: run them outside".to_owned())
+        }
         Ok(Request::List | Request::Describe { .. } | Request::Dump { .. }) if is_stranger => Err(format!(
             "user {} may not see processes of user {own}",
             peer.uid()
@@ -128,9 +132,8 @@ fn serve(job: &Arc<Job>, saver: &Saver, mut stream: UnixStream) -> anyhow::Resul
             Ok(Reply::Examined)
         }
         Ok(Request::Signal { .. }) => Err("its processes take signals at home".to_owned()),
-        Ok(Request::Task(end)) => {
+        Ok(Request::Task(pid, end)) => {
             let (done, noted) = mpsc::channel();
-            let pid = peer.pid();
             job.inbox.request(inbox::Request::TaskEnded { pid, end, done });
             // Nothing is ever sent.
             let _ = noted.recv();

@@ -1,9 +1,12 @@
 //! Starting a supervisor: on this machine, or by the node daemons on another.
 
+use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 use std::process::Child;
 
+use anyhow::Context;
+use confine::broker;
 use node::api::daemon::{Client, Reply, Request};
 use node::{release, supervisor_process};
 use protocol::messages::supervisor_setup::RuntimeSetup;
@@ -48,9 +51,11 @@ pub(crate) fn on_this_machine(
     told: &RuntimeSetup,
 ) -> anyhow::Result<Runtime> {
     if let Some(confined) = &job.confined {
-        let (pid, log) = confine::broker::start_runtime(&lock(&confined.broker), told)?;
+        let wanted = broker::Wanted::Runtime(Box::new(told.clone()));
+        let (pid, mut log) =
+            broker::start(&lock(&confined.broker), &wanted).context("start a runtime")?;
         host.runtime.get_or_init(|| pid);
-        return Runtime::new(None, log);
+        return Runtime::new(None, File::from(log.remove(0)));
     }
     let (child, errors) = supervisor_process::start(Path::new(&job.setup.programs), told)?;
     host.runtime.get_or_init(|| child.id());

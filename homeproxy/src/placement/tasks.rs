@@ -5,7 +5,7 @@ mod keepers;
 mod obstacles;
 
 use std::collections::{HashMap, HashSet};
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
@@ -21,6 +21,7 @@ use cluster::load::NodeId;
 use cluster::nodes::Offer;
 use cluster::program::{self, Executable};
 use image::process_state::cpu_time::Spent;
+use node::api::job_setup::{Confinement, Right};
 use node::api::reason;
 use node::api::task::{self, Code, End, Role, Task, Used};
 use reasons::Reason;
@@ -28,6 +29,7 @@ use sys::invocation::Invocation;
 
 use super::{HOME, Placement, node_id, number};
 use crate::accounting::fact::Fact;
+use crate::confined::Confined;
 use crate::job::Job;
 use crate::process::new_program::NewProgram;
 use crate::process::parts::Parts;
@@ -55,7 +57,8 @@ pub(super) struct Tasks {
     /// The node of each process that stands for a task.
     away: HashMap<i32, u32>,
     /// Their executables. A parent may remove one as soon as its spawn has returned.
-    executables: HashMap<i32, File>,
+    executables: HashMap<i32, Arc<File>>,
+    confined: Option<Arc<Confined>>,
     /// Why the present program of a process stays at home, and why the next one will.
     kept: HashMap<i32, String>,
     returned: HashMap<i32, String>,
@@ -77,6 +80,7 @@ impl Tasks {
             of_guests: HashSet::new(),
             away: HashMap::new(),
             executables: HashMap::new(),
+            confined: job.confined.clone(),
             kept: HashMap::new(),
             returned: HashMap::new(),
         })
@@ -210,6 +214,11 @@ fn hold_executable(pid: i32) -> Option<File> {
     open(0).or_else(|_| open(libc::O_PATH)).ok()
 }
 
+fn writable(job: &Confinement) -> Vec<OsString> {
+    let grants = job.grants.iter().filter(|(_, right)| *right == Right::All);
+    grants.map(|(path, _)| path.clone()).collect()
+}
+
 /// Returns the invocation of the mosexec that stands for a `task`.
 fn for_mosexec(task: Task, file: &[u8], call: Invocation) -> Invocation {
     let variable = |name: &str, value: &[u8]| [name.as_bytes(), b"=", value].concat();
@@ -318,9 +327,17 @@ impl Placement {
             call.environment.clone_from(&told.environment);
         }
         let is_script = call.arguments.len() < program.new.arguments.len();
-        let executable = (!is_script).then(|| hold_executable(pid)).flatten();
+        let executable = (!is_script)
+            .then(|| hold_executable(pid))
+            .flatten()
+            .map(Arc::new);
+        let confined = self.tasks.as_ref().and_then(|it| it.confined.as_ref());
+        if let Some((job, file)) = confined.zip(executable.as_ref()) {
+            job.supervisor.admit_to_file(file);
+        }
         let task = Task {
-            executable: executable.as_ref().map(File::as_raw_fd),
+            executable: executable.as_deref().map(File::as_raw_fd),
+            writable: self.setup.confinement.as_ref().map(writable),
             proxy: std::process::id().cast_signed(),
             container,
             usual: self.sampler.slots().usual_time(pid),

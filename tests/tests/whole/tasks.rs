@@ -39,6 +39,40 @@ open(\"made\", \"w\").write(\"whole\"); os.write(5, b\"five\n\"); sys.exit(7)" L
 }
 
 #[test]
+fn the_tasks_of_a_confined_job_have_its_rights() {
+    if !homenode_tests::way::can_confine() {
+        return;
+    }
+    let said = printed(
+        r#"mkdir w read; echo secret > secret; echo open > read/file; mv task w; cd w
+        export TRY='def attempt(path, mode="r"):
+    try: return open(path, mode).name and "may"
+    except PermissionError: return "denied"
+'
+        OPTIONS="--confine --allow-read ../read" job 'try() { X="$TRY$1" ./task; }
+            try "print(where, attempt("../secret"), attempt("../read/file"), attempt("made", "w"))"
+            try "print(where, attempt(os.environ["TMPDIR"] + "/own", "w"))"; ls made; ls $TMPDIR
+            try "print(where); sys.exit(3)"; echo $?
+            try "os.remove("made"); print(where, attempt("../read/new", "w"))"; ls . ../read'"#,
+    );
+    let expected = "there denied may may\nthere may\nmade\nown\nhome\n3\nhome denied\n.:\ntask\n\n../read:\nfile\n";
+    assert_eq!(said, expected);
+}
+
+#[test]
+fn a_confined_job_gets_only_tasks_through_the_doors_of_its_supervisor() {
+    if !homenode_tests::way::can_confine() {
+        return;
+    }
+    let said = printed(
+        r#"OPTIONS=--confine job 'X="print(where)" ./task
+            mosps --why $$ 2>&1 | grep -o "cannot use tools on itself"
+            mosctl containers --end > /dev/null 2>&1; X="print(where)" ./task'"#,
+    );
+    assert_eq!(said, "there\ncannot use tools on itself\nthere\n");
+}
+
+#[test]
 fn a_task_has_the_ids_of_its_process_at_home() {
     let said = printed(
         r#"job 'X="print(where, os.getpid(), os.getppid(), os.getpgrp(), os.getsid(0))" ./task > ids & wait

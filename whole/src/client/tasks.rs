@@ -4,8 +4,9 @@ mod commit;
 mod runs;
 
 use std::ffi::{CString, OsStr, OsString};
-use std::fs::Metadata;
+use std::fs::{File, Metadata};
 use std::io::Seek;
+use std::os::fd::AsRawFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -49,6 +50,7 @@ pub fn keep(keeper: Keeper, programs: PathBuf) -> anyhow::Result<i32> {
         environment: std::env::vars_os().collect(),
         linger: keeper.linger,
         timeout_s: keeper.timeout_s,
+        confined: keeper.confined,
         ..Options::of(Work::Keeper, vec![keeper.command.into()])
     });
     match ran? {
@@ -78,6 +80,13 @@ pub fn stand_for(task: &Task) -> anyhow::Result<i32> {
     let held = task
         .executable
         .map(|number| format!("/proc/{}/fd/{number}", task.proxy));
+    // A confined process can open that path, but not execute it.
+    let opened =
+        (held.as_ref().filter(|_| task.writable.is_some())).and_then(|it| File::open(it).ok());
+    let held = (opened
+        .as_ref()
+        .map(|it| format!("/proc/self/fd/{}", it.as_raw_fd())))
+    .or(held);
     let executed = held.as_ref().and_then(|held| std::fs::metadata(held).ok());
     let inode = |meta: &Metadata| (meta.dev(), meta.ino());
     let is_lost = || {
@@ -93,6 +102,7 @@ pub fn stand_for(task: &Task) -> anyhow::Result<i32> {
         session: getsid(None)?.as_raw(),
         patience: PATIENCE_MIN.saturating_add(task.usual.saturating_mul(PATIENCE_FACTOR)),
         began,
+        writable: task.writable.clone(),
     };
     let mut attempt = Attempt {
         task,
@@ -196,6 +206,9 @@ impl Attempt<'_> {
         })?;
         if is_lost() {
             return Err(Dropped::by_chance("its file or its parent is gone"));
+        } else if self.task.writable.is_some() && transaction.status != 0 {
+            // Home's supervisor tells the user what a failing program has been denied.
+            return Err(Dropped::by_chance("it has failed under --confine"));
         }
         let commit = Commit {
             inheritance,

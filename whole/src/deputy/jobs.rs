@@ -63,7 +63,13 @@ fn serve_client(deputy: &Arc<Deputy>, socket: UnixStream) -> io::Result<()> {
     socket.set_read_timeout(Some(REQUEST_WITHIN))?;
     let mut is_doubted = false;
     loop {
-        match local::receive(&socket)? {
+        let (request, files) = local::receive(&socket)?;
+        // A confined job has a door to its keeper's container.
+        let is_task = matches!(&request, Request::Run { spec, .. } if spec.work == Work::Task);
+        if !is_task && deputy.setup.confined.is_some() && lock(&deputy.state).jobs.has_had_keeper {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        match (request, files) {
             (Request::Doubt, _) => is_doubted = true,
             (Request::View, _) => {
                 check_host(deputy, is_doubted)?;
@@ -163,13 +169,14 @@ fn run(
     let before = deputy.usage();
     let (work, is_task) = (spec.work, spec.work == Work::Task);
     if work == Work::Keeper {
+        lock(&deputy.state).jobs.has_had_keeper = true;
         *lock(&deputy.accounted) = before;
     }
     let history = (deputy.setup.confined.is_none() && !is_task)
         .then(|| History::of(&spec))
         .flatten();
     spec.host.clone_from(&deputy.setup.host);
-    if let Some(directory) = &deputy.temporary {
+    if let Some(directory) = deputy.temporary.as_ref().filter(|_| !is_task) {
         spec.environment.retain(|(name, _)| name != "TMPDIR");
         spec.environment.push(("TMPDIR".into(), directory.into()));
     }
@@ -295,13 +302,9 @@ fn start(
                 .map(|index| StreamId::Inherited(id, index))
                 .zip(streams.iter().cloned()),
         );
-        state.jobs.by_id.insert(
-            id,
-            Job::new(
-                work,
-                getsockopt(client, PeerCredentials).map_or(0, |peer| peer.pid()),
-            ),
-        );
+        let peer = || getsockopt(client, PeerCredentials).map_or(0, |peer| peer.pid());
+        let mosexec = spec.task.as_ref().map_or_else(peer, |terms| terms.pid);
+        state.jobs.by_id.insert(id, Job::new(work, mosexec));
         if work != Work::Task {
             state.jobs.untold.clear();
         }

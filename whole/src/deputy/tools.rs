@@ -78,7 +78,7 @@ fn talk(deputy: &Deputy, tool: &UnixStream) -> anyhow::Result<()> {
                 .ok_or("the process has ended")
         }
         Request::Dump { .. } => Ok(Reply::Dumped(dump(deputy))),
-        Request::Checkpoint { .. } | Request::Task(_) => {
+        Request::Checkpoint { .. } | Request::Task(..) => {
             Err("a job under --whole has no checkpoints")
         }
     };

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use node::api::door;
 use serde::{Deserialize, Serialize};
 
 use crate::shared::detached::{self, DetachedJob};
@@ -15,7 +16,7 @@ use crate::shared::local;
 use crate::shared::wire::Progress;
 
 /// The beginning of the sockets' names.
-pub(crate) const NAME: &str = "homenode-whole-";
+pub(crate) const NAME: &str = node::api::task::CONTAINER;
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 /// The first two and their answers never change: mosctl asks the deputies of other releases, too.
@@ -151,7 +152,8 @@ pub(crate) fn check_peer(socket: &UnixStream) -> io::Result<()> {
 
 /// Connects to this user's deputy with this name.
 pub(crate) fn connect(name: &str) -> io::Result<UnixStream> {
-    let socket = UnixStream::connect_addr(&address(name)?)?;
+    let attempt = UnixStream::connect_addr(&address(name)?);
+    let socket = door::or_door(attempt, &format!("{NAME}{name}"))?;
     check_peer(&socket).map(|()| socket)
 }
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use confine::grants::Grant;
+use node::api::job_setup::Confined;
 use protocol::messages::supervisor_setup::Borrowed;
 use serde::{Deserialize, Serialize};
 
@@ -13,15 +13,6 @@ use super::job::Spec;
 pub const DEPUTY: &str = "homenode-whole";
 /// The same for the process that gives a detached job a new deputy.
 pub const RECONNECTOR: &str = "homenode-redial";
-
-/// What a job under `--confine` may use.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Confined {
-    /// Files and directories.
-    pub grants: Vec<Grant>,
-    /// Whether it may use the network.
-    pub net: bool,
-}
 
 /// What a deputy gets first, so that it can work during the login.
 #[derive(Debug, Serialize, Deserialize)]

@@ -34,6 +34,8 @@ pub struct Terms {
     pub(crate) patience: Duration,
     /// The host has all changes of home up to this time.
     pub(crate) began: Time,
+    /// The files and trees that it may change, if its job is confined.
+    pub(crate) writable: Option<Vec<OsString>>,
 }
 
 /// An inherited file whose stand-in on the host passes nothing on while the task runs.

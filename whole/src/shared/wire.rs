@@ -22,7 +22,7 @@ pub use crate::shared::saved::Summary;
 pub use crate::shared::sockets::{Binding, Endpoint, Kind, News, Notice, Twin};
 
 /// Changes with any of these messages.
-pub const VERSION: u16 = 12;
+pub const VERSION: u16 = 13;
 /// The numbers in the first frame of each lane.
 pub const CONTROL_LANE: u64 = 1;
 pub const LOG_LANE: u64 = 2;

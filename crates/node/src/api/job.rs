@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 use sys::thread::SMALL_STACK_BYTES;
 
 use super::server::Serving;
-pub use client::{Client, all, ask_all, listen, listen_in_namespace, migrate_all, migrate_because};
+pub use client::{
+    Client, all, ask_all, listen, listen_in_namespace, migrate_all, migrate_because, socket_name,
+};
 
 /// Longest request or answer in bytes.
 pub const LINE_BYTES_MAX: u64 = 32 << 20;
@@ -101,8 +103,8 @@ pub enum Request {
         /// Number of events, and of calls.
         last: usize,
     },
-    /// Take in the end of the task that the asking process stands for.
-    Task(super::task::End),
+    /// Take in the end of the task that this process stands for.
+    Task(i32, super::task::End),
     /// Sends a signal to a process of a whole job, which has no process at home.
     Signal {
         /// Its id.

@@ -166,6 +166,15 @@ pub struct Confinement {
     pub broker: RawFd,
 }
 
+/// What a job under `--confine` may use.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Confined {
+    /// Files and directories, by their canonical paths.
+    pub grants: Vec<(OsString, Right)>,
+    /// Whether it may use the network.
+    pub net: bool,
+}
+
 /// What may be done with a file, or with everything below a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Right {

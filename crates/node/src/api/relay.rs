@@ -78,7 +78,7 @@ fn pass_on(init: i32, user: u32, line: &str) -> anyhow::Result<Reply> {
     match &mut request {
         Request::List
         | Request::Dump { .. }
-        | Request::Task(_)
+        | Request::Task(..)
         | Request::Signal { .. }
         | Request::Revoke { .. }
         | Request::Migrate { job: true, .. } => {}

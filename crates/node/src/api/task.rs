@@ -1,9 +1,18 @@
 //! `--tasks`: what a home proxy tells the mosexec that stands for a task, or that keeps a container, and what it hears.
 
+use std::ffi::OsString;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::process::{Child, Command};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::job_setup::Confined;
+
+/// What the abstract name of a container's socket begins with.
+pub const CONTAINER: &str = "homenode-whole-";
 /// The variable in which such a mosexec finds its [`Role`], as JSON.
 pub const ROLE: &str = "HOMENODE_ROLE";
 /// The variable with the file that a task executes. Its arguments are those of mosexec.
@@ -37,6 +46,32 @@ pub struct Keeper {
     pub linger: Duration,
     /// Seconds for which a silent host is waited for, if the user has set that.
     pub timeout_s: Option<u64>,
+    /// The job's working directory.
+    pub directory: OsString,
+    /// The broker of a confined job sets this.
+    pub confined: Option<Confined>,
+}
+
+impl Keeper {
+    /// Starts its mosexec, which is among these `programs`. Returns our ends of its standard streams, too.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn start(self, programs: &Path) -> io::Result<(Child, Vec<OwnedFd>)> {
+        let ((input, to_input), (of_output, output), (of_errors, errors)) =
+            (io::pipe()?, io::pipe()?, io::pipe()?);
+        let child = Command::new(programs.join("mosexec"))
+            .current_dir(&self.directory)
+            .env(ROLE, serde_json::to_string(&Role::Keeper(self))?)
+            .stdin(input)
+            .stdout(output)
+            .stderr(errors)
+            .spawn()?;
+        Ok((
+            child,
+            vec![to_input.into(), of_output.into(), of_errors.into()],
+        ))
+    }
 }
 
 /// A program that is to run on a host.
@@ -54,6 +89,8 @@ pub struct Task {
     pub usual: Duration,
     /// The containers of other hosts, each with its cores.
     pub others: Vec<(String, u32)>,
+    /// The files and trees that it may change, if its job is confined.
+    pub writable: Option<Vec<OsString>>,
 }
 
 /// How a task's time on its host has ended.

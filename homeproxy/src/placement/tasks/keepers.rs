@@ -2,19 +2,22 @@
 //! fetches their code ahead of them.
 
 use std::collections::{HashMap, HashSet};
+use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, OnceLock, mpsc};
 
+use anyhow::{Context, bail};
 use cluster::program::Executable;
+use confine::broker::{self, Wanted};
 use node::api::job_setup::{self, Setup};
 use node::api::json_line;
-use node::api::task::{self, Code, Role};
-use sys::thread::SMALL_STACK_BYTES;
+use node::api::task::{self, Code, Keeper};
+use sys::thread::{SMALL_STACK_BYTES, lock};
 
 use crate::accounting::narrator::Narrator;
 use crate::accounting::obstacles::{Obstacle, Obstacles};
+use crate::confined::Confined;
 use crate::hosts::Hosts;
 use crate::inbox::{Inbox, Request};
 use crate::job::Job;
@@ -33,6 +36,7 @@ struct Services {
     inbox: Arc<Inbox>,
     narrator: Arc<Narrator>,
     obstacles: Arc<Obstacles>,
+    confined: Option<Arc<Confined>>,
 }
 
 struct KeeperHandle {
@@ -51,6 +55,7 @@ impl Keepers {
             inbox: Arc::clone(&job.inbox),
             narrator: Arc::clone(&job.narrator),
             obstacles: Arc::clone(&job.obstacles),
+            confined: job.confined.clone(),
         };
         Keepers {
             services: Arc::new(services),
@@ -87,29 +92,21 @@ impl Keepers {
 
     fn start(&self, node: u32) -> io::Result<KeeperHandle> {
         let Services { setup, hosts, .. } = &*self.services;
-        let role = Role::Keeper(task::Keeper {
+        let keeper = Keeper {
             host: hosts.nodes.name(node),
             cluster: setup.cluster.clone(),
             command: setup.command.first().cloned().unwrap_or_default(),
             linger: self.options.linger,
             timeout_s: setup.host_timeout_s,
-        });
-        let mut command = Command::new(format!("{}/mosexec", setup.programs));
-        command
-            .env(task::ROLE, serde_json::to_string(&role)?)
-            .current_dir(&self.directory);
-        command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
+            directory: self.directory.clone().into(),
+            confined: None,
+        };
         let ((requests, asked), container) = (mpsc::channel(), Arc::default());
         let (services, named) = (Arc::clone(&self.services), Arc::clone(&container));
         sys::thread::spawn("keeper", SMALL_STACK_BYTES, move || {
-            let served = command
-                .spawn()
-                .and_then(|child| services.serve(node, child, &named, &asked));
-            if let Err(error) = served {
-                services.give_up(node, error.to_string());
+            let streams = services.spawn(keeper);
+            if let Err(error) = streams.and_then(|all| services.serve(node, all, &named, &asked)) {
+                services.give_up(node, format!("{error:#}"));
             }
         })?;
         Ok(KeeperHandle {
@@ -121,24 +118,34 @@ impl Keepers {
 }
 
 impl Services {
-    /// Passes on what a keeper is `asked` for. The tracer reaps it. Returns an error if it has not got a `container`.
+    /// Returns the standard streams of a new keeper. The tracer or the broker reaps it.
+    fn spawn(&self, keeper: Keeper) -> anyhow::Result<[File; 3]> {
+        let streams = match &self.confined {
+            Some(job) => broker::start(&lock(&job.broker), &Wanted::Keeper(keeper.into()))?.1,
+            None => keeper.start(self.setup.programs.as_ref())?.1,
+        };
+        let streams = <[_; 3]>::try_from(streams).ok();
+        Ok(streams.context("a stream is missing")?.map(File::from))
+    }
+
+    /// Passes on what a keeper is `asked` for. Returns an error if it has not got a `container`.
     fn serve(
         self: &Arc<Self>,
         node: u32,
-        child: Child,
+        [input, output, errors]: [File; 3],
         container: &OnceLock<String>,
         asked: &mpsc::Receiver<(Executable, Code)>,
-    ) -> io::Result<()> {
-        let (Some(input), Some(output), Some(errors)) = (child.stdin, child.stdout, child.stderr)
-        else {
-            return Err(io::ErrorKind::BrokenPipe.into());
-        };
+    ) -> anyhow::Result<()> {
         let mut answers = BufReader::new(output).lines().map_while(Result::ok);
         let messages = BufReader::new(errors).lines().map_while(Result::ok);
         let messages = messages.map(|line| line.trim_start_matches("mosexec: ").to_owned());
         let Some(name) = answers.next() else {
-            return Err(io::Error::other(Vec::from_iter(messages).join("; ")));
+            bail!(Vec::from_iter(messages).join("; "));
         };
+        if let Some(job) = &self.confined {
+            job.supervisor
+                .admit_to_socket(format!("{}{name}", task::CONTAINER));
+        }
         container.get_or_init(|| name);
         let own = Arc::clone(self);
         sys::thread::spawn("keeper-says", SMALL_STACK_BYTES, move || {

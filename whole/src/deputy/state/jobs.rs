@@ -19,6 +19,7 @@ pub(crate) struct Jobs {
     pub(crate) last: JobId,
     /// The last job that is no part of a job at home.
     pub(crate) last_command: JobId,
+    pub(crate) has_had_keeper: bool,
     /// No process is left of the jobs up to this one, and their changes end with this entry.
     pub(crate) idle: (JobId, Seq),
     /// Problems that have come while no job ran.

@@ -57,7 +57,8 @@ pub(super) fn start(socket: &UnixStream, spec: Spec, streams: Vec<OwnedFd>) -> a
     if let Side::Parent(_) = process::fork_into(namespaces).context("make namespaces")? {
         return Ok(());
     }
-    let view = View::new(terms.began).context("mount the task's /proc")?;
+    let mut view = View::new(terms.began).context("mount the task's /proc")?;
+    view.writable.clone_from(&terms.writable);
     if terms.parent != 1
         && let Side::Parent(supervisor) = fork_as(terms.parent)?
     {

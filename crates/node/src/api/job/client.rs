@@ -22,7 +22,7 @@ use super::{
     Description, JOBS_MAX, LINE_BYTES_MAX, Listing, MOVE_TIMEOUT, Migrated, PROCESSES_MAX, Reply,
     Request, STAYS_MAX, Sharers, shown,
 };
-use crate::api::{json_line, relay};
+use crate::api::{door, json_line, relay};
 use crate::at_once;
 
 /// Longest wait for a job to say whether a process belongs to it.
@@ -41,7 +41,7 @@ const NAME_IN_NAMESPACE: &str = "homenode-restarted-";
 /// # Errors
 /// The address is taken.
 pub fn listen(proxy: i32) -> std::io::Result<UnixListener> {
-    let address = SocketAddr::from_abstract_name(format!("{NAME}{proxy}"))?;
+    let address = SocketAddr::from_abstract_name(socket_name(proxy))?;
     UnixListener::bind_addr(&address)
 }
 
@@ -51,6 +51,11 @@ pub fn listen(proxy: i32) -> std::io::Result<UnixListener> {
 /// The address is taken.
 pub fn listen_in_namespace() -> std::io::Result<UnixListener> {
     UnixListener::bind_addr(&SocketAddr::from_abstract_name(name_in_namespace("self")?)?)
+}
+
+/// Returns the abstract name of the socket of this home `proxy`.
+pub fn socket_name(proxy: i32) -> String {
+    format!("{NAME}{proxy}")
 }
 
 fn name_in_namespace(process: &str) -> std::io::Result<String> {
@@ -160,7 +165,7 @@ impl Client {
     /// The job has ended.
     pub fn of_job(proxy: i32) -> anyhow::Result<Option<Client>> {
         let is_it = |client: &Client| client.peer.pid() == proxy;
-        let named = Client::at(&format!("{NAME}{proxy}"));
+        let named = Client::at(&socket_name(proxy));
         if !named.as_ref().is_ok_and(is_it)
             && let Some(own) = Client::of_namespace("self").ok().filter(is_it)
         {
@@ -183,7 +188,8 @@ impl Client {
     }
 
     fn at(name: &str) -> anyhow::Result<Client> {
-        let stream = crate::api::daemon::connect_to(&UnixAddr::new_abstract(name.as_bytes())?)?;
+        let address = UnixAddr::new_abstract(name.as_bytes())?;
+        let stream = door::or_door(crate::api::daemon::connect_to(&address), name)?;
         let peer = getsockopt(&stream, PeerCredentials).context("see who answers")?;
         let until = None;
         Ok(Client {
@@ -232,7 +238,11 @@ impl Client {
     /// # Errors
     /// The job has ended, or has too many tools at this moment.
     pub fn end_task(self, end: &crate::api::task::End) -> anyhow::Result<()> {
-        self.ask(&Request::Task(end.clone())).map(drop)
+        self.ask(&Request::Task(
+            std::process::id().cast_signed(),
+            end.clone(),
+        ))
+        .map(drop)
     }
 
     /// Moves process `pid`, or with `job` all of its job, and waits for what comes of it.

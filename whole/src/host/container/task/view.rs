@@ -68,6 +68,7 @@ pub(super) struct View {
     mounts: HashMap<PathBuf, String>,
     user: u32,
     began: Time,
+    pub(super) writable: Option<Vec<OsString>>,
 }
 
 /// Whether process `pid` belongs to the task.
@@ -105,6 +106,7 @@ impl View {
             mounts: mounts.map(|it| (it.point, it.options)).collect(),
             user,
             began,
+            writable: None,
         })
     }
 
@@ -361,8 +363,10 @@ impl View {
 
     /// Checks that a change goes to an overlay, or is refused as at home.
     fn check_covered(&mut self, path: &Path) -> Result<(), Dropped> {
+        let is_allowed =
+            (self.writable.as_ref()).is_none_or(|all| all.iter().any(|it| path.starts_with(it)));
         match self.name(path) {
-            name if name.is_own && !name.is_covered => refuse("changes", path),
+            name if !is_allowed || name.is_own && !name.is_covered => refuse("changes", path),
             _ => Ok(()),
         }
     }
@@ -422,7 +426,7 @@ impl View {
         if !self.is_covered(from) || is_across || taken == Some(origin) {
             return refuse("links or renames", from);
         }
-        self.touch(from, true)?;
+        self.change(from)?;
         if self.is_of_home(from) {
             let times = clock::timestamps(None, Some(mtime(&before)));
             rustix::fs::utimensat(CWD, from, &times, AtFlags::SYMLINK_NOFOLLOW)
