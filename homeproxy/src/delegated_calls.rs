@@ -3,8 +3,7 @@
 pub(crate) mod asks;
 mod barrier;
 pub(crate) mod log;
-mod previews;
+mod pipes;
 pub(crate) mod replay;
 mod sample;
-mod streams;
 mod view;

@@ -7,7 +7,6 @@ pub(crate) mod delegable;
 pub(crate) mod file_servers;
 pub(crate) mod files;
 pub(crate) mod history;
-pub(crate) mod idle;
 mod mounts;
 mod network_mounts;
 mod notifier;

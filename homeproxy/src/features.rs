@@ -148,9 +148,7 @@ impl Features {
             Question::Call { pid, thread } => self.losses.check_call(core, pid, thread),
             Question::ThreadEnded(thread) => self.snapshots.end_thread(core, &thread),
             Question::BodyEnded(deputy, end) => self.losses.body_ended(core, &deputy, end),
-            Question::LastWrites { deputy, written } => {
-                last_writes::finish(&self.job.inbox, deputy, written)
-            }
+            Question::LastWrites(deputy) => last_writes::finish(&self.job.inbox, deputy),
             Question::Report(status) => self.job.report(status, self.placement.idle_time()),
             Question::Request(request) => self.serve(core, request),
         }

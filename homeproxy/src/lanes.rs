@@ -17,7 +17,6 @@ use sys::thread::SMALL_STACK_BYTES;
 
 use crate::accounting::fact::Fact;
 use crate::delegated_calls::log;
-use crate::delegated_calls::replay;
 use crate::forwarding::server;
 use crate::hosts::host::{Abilities, Host};
 use crate::hosts::nodes::Nodes;
@@ -257,12 +256,6 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
                 if is_here || job.deputies.thread(pid).is_none() {
                     pass_on(ToHome::Running { body });
                 }
-            }
-            Ok(message @ ToHome::ThreadExited { tid, .. }) => {
-                if let Some(thread) = job.deputies.thread_at(host, tid) {
-                    replay::catch_up_before_end(job, &thread);
-                }
-                pass_on(message);
             }
             Ok(message) => pass_on(message),
             Err(error) => break error.to_string(),

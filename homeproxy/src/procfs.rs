@@ -172,14 +172,7 @@ pub(crate) fn execute(
         };
         return Some(after_signals(procfs, thread, mailbox, result));
     }
-    let Some(open) = Open::of(procfs, thread, fd) else {
-        // A host may have begun to read it from a preview. Otherwise the kernel makes the text.
-        let is_kept = |(of, link, _): &Text| *of == fd && Named::parse(link).is_none();
-        let texts = &thread.deputy.proc_files().texts;
-        let is_previewed = family == Family::Reads && lock(texts).iter().any(is_kept);
-        let result = is_previewed.then(|| read_text(thread, mailbox, call, || None))??;
-        return Some(after_signals(procfs, thread, mailbox, result));
-    };
+    let open = Open::of(procfs, thread, fd)?;
     let result = match family {
         // The deputy's own file would describe other memory.
         Family::Reads | Family::Writes if open.is_host_silent() => -i64::from(libc::EIO),
@@ -213,20 +206,6 @@ fn read_text(
     let done = place.fill_from_text(mailbox, &mut texts, (fd, link), text)?;
     place.advance(&file, done);
     Some(done as i64)
-}
-
-/// A host has moved the offset of `fd`. If that is a file with a kept text, its guest has read the text there.
-pub(crate) fn note_offset(thread: &DeputyThread, fd: i32) {
-    let texts = lock(&thread.deputy.proc_files().texts);
-    let link = || fs::read_link(format!("/proc/{}/fd/{fd}", thread.tid)).ok();
-    if let Some(link) = (!texts.is_empty()).then(link).flatten()
-        && let Some((_, link, _)) = texts
-            .iter()
-            .find(|(_, kept, _)| link.as_os_str() == &**kept)
-        && let Ok(file) = pidfd::getfd(thread.deputy.pidfd.as_fd(), fd)
-    {
-        mark_read(&File::from(file), link);
-    }
 }
 
 /// poll(2) reports an open file of `/sys` as changed until it has been read, which a kept text would hide from the kernel.

@@ -33,7 +33,6 @@ mod take_snapshots;
 
 use std::collections::HashMap;
 use std::fmt::Display;
-use std::fs::File;
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -328,25 +327,10 @@ impl Recovery {
                 .is_none_or(|journal| state.may_hold(deputy) && journal.can_hold_writes())
     }
 
-    /// Writes the held output of a process that has been killed, and then its `deferred` writes to pipes and terminals. Waits at most
-    /// `timeout` for that: others may have filled them.
-    fn finish_output(
-        &self,
-        deputy: Subject<'_>,
-        deferred: Vec<(Arc<File>, Vec<u8>)>,
-        timeout: Duration,
-    ) {
-        self.end();
-        let writer = Arc::clone(lock(&self.state).writer.get_or_insert_default());
-        if !deferred.is_empty() {
-            writer.release(
-                deferred
-                    .into_iter()
-                    .map(|(file, data)| Piece::deferred(deputy, file, None, data))
-                    .collect(),
-            );
-        }
-        writer.wait(timeout);
+    /// Writes the held output of a process that has been killed. Waits at most `timeout` for that: others may have
+    /// filled its pipe.
+    fn finish_output(&self, timeout: Duration) {
+        self.end().map(|writer| writer.wait(timeout));
     }
 
     /// Exposes a process that has ended: what it has written must stay. Returns the writer if some of that has yet to be written.
@@ -500,17 +484,9 @@ impl Recovery {
         queue: impl FnOnce(DeputyCall) -> T,
     ) -> Option<T> {
         let mut state = self.unfrozen()?;
-        if matches!(call, DeputyCall::Write { fd: 1 | 2, .. }) {
-            state.precede_effect();
-        }
         let why = "its host has answered a call that cannot be undone";
         state.note(why, |journal| journal.defer(deputy, &call));
         Some(queue(call))
-    }
-
-    /// Records that the deputy of process `pid` has made a [deferred](Self::defer) write.
-    pub(crate) fn note_written(&self, pid: i32, fd: i32, data: &[u8]) {
-        lock(&self.state).note_printed(pid, fd, data);
     }
 
     /// Records what the host has answered to lookups. `None`: that is not known.

@@ -11,7 +11,6 @@ use vfs::Client;
 use vfs::call::Call;
 use vfs::client::{Answer, Caller, Forwarded, Missing, Piece};
 use vfs::messages::{Ask, DATA_MAX};
-use zerocopy::IntoBytes;
 
 use crate::call::Verdict;
 use crate::files::Files;
@@ -280,23 +279,15 @@ fn with_ticket(
     let verdict = execute(worker);
 
     let (result, granted) = (verdict.result(), worker.take_granted());
-    let mut ends = [0i32; 2];
-    let has_made_pipe = matches!(row.nr.into(), libc::SYS_pipe | libc::SYS_pipe2)
-        && result == Some(0)
-        && thread.process.is_alone()
-        && thread.memory().read(args[0], ends.as_mut_bytes()).is_ok();
     let files = &worker.supervisor.files;
     // A signal that came during the call may be newer than what home has granted.
     let after = Caller {
         now: files.delegations.now(),
         ..before
     };
-    files.delegations.end_call(|client| {
-        if has_made_pipe {
-            client.made_pipe(after.table, ticket, ends);
-        }
-        client.end(&after, ticket, result, granted)
-    });
+    files
+        .delegations
+        .end_call(|client| client.end(&after, ticket, result, granted));
     verdict
 }
 

@@ -17,7 +17,7 @@ use sys::thread::lock;
 use syscalls::GuestMemory;
 use vfs::Client;
 use vfs::call::{Call, Command};
-use vfs::client::{Answer, Backlog, Caller, Isolation, Scope, SignalCount, TableId};
+use vfs::client::{Answer, Backlog, Caller, Isolation, SignalCount, TableId};
 
 use crate::delegations::{Delegations, news};
 use crate::guest::Thread;
@@ -100,8 +100,7 @@ impl Files {
             true if memory.apart().is_some() => Isolation::SharedAnywhere,
             true => Isolation::SharedHere(news::count()),
             false if !memory.is_own() => Isolation::Vfork(signals),
-            false if process.has_threads() => Isolation::Threads(signals),
-            false => Isolation::Alone(signals),
+            false => Isolation::Private(signals),
         };
         Caller {
             table: process.files.table(),
@@ -131,32 +130,11 @@ impl Files {
                 .with(|client| client.name_thread(caller.table, thread.tid, name))
     }
 
-    /// Returns the terminal or pipe for which the process of `thread` has credit until the next reply.
-    pub(crate) fn stream(&self, thread: &Thread) -> Option<i32> {
-        let table = thread.process.files.table();
-        self.delegations.with(|client| client.stream(table))
-    }
-
-    /// Whether home may have yet to make a deferred write of that process to a pipe or a terminal, or a deferred close.
+    /// Whether home may have yet to make a logged write of the process of `thread` to a pipe.
     pub(crate) fn has_unconfirmed(&self, thread: &Thread) -> bool {
         let table = thread.process.files.table();
         self.delegations
             .with(|client| client.has_unconfirmed(table))
-    }
-
-    /// Whether its deputy has to catch up before anybody learns that the process has ended.
-    pub(crate) fn has_legacy(&self, thread: &Thread) -> bool {
-        let table = thread.process.files.table();
-        self.delegations.with(|client| client.has_legacy(table))
-    }
-
-    /// Logs the unconfirmed calls, for the deputy of a `thread` that has ended.
-    pub(crate) fn log_unconfirmed(&self, thread: &Thread) {
-        if self.has_unconfirmed(thread) {
-            let table = thread.process.files.table();
-            self.delegations
-                .with(|client| client.sync(table, Scope::Process));
-        }
     }
 
     /// Waits until home has made the unconfirmed calls, and ends the rights that a reply would.
@@ -177,7 +155,7 @@ impl Files {
     }
 
     /// Prepares for `thread` to read or write the memory of `other`, as process_vm_readv(2) does. From then on either process can tell
-    /// of a write between any two instructions, so its writes to pipes and terminals are not deferred.
+    /// of a write between any two instructions, so its writes to pipes are not deferred.
     pub(crate) fn share_memory(&self, thread: &Thread, other: &Thread) {
         if other.process.pid == thread.process.pid {
             return;
@@ -190,7 +168,7 @@ impl Files {
             }
         }
         self.end_transient(thread);
-        if self.stream(other).is_some() || self.has_unconfirmed(other) {
+        if self.has_unconfirmed(other) {
             self.catch_up_all();
             let table = other.process.files.table();
             self.delegations.with(|client| client.end_transient(table));

@@ -12,11 +12,6 @@ pub const OVERLAYFS: u64 = 0x794c_7630;
 /// procfs, sysfs, and both versions of cgroups.
 const GENERATED: [u64; 4] = [0x9fa0, 0x6265_6572, 0x0027_e0eb, 0x6367_7270];
 
-/// Whether the kernel makes up the content of files on this `kind` of file system when they are read.
-pub fn is_generated(kind: u64) -> bool {
-    GENERATED.contains(&kind)
-}
-
 /// What a kind of file system tells of changes. Every cache decides by this whether metadata can stand for content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {

@@ -77,18 +77,6 @@ pub fn take_whole(file: BorrowedFd<'_>, watcher: i32) -> io::Result<()> {
     take_as(file, watcher, libc::F_WRLCK)
 }
 
-/// Whether `file` is the only open file description of its inode. The check holds a write lease for a moment, and leaves
-/// the description without owner and signal, as a new one is.
-pub fn is_only_open(file: BorrowedFd<'_>, watcher: i32) -> bool {
-    let is_only = take_whole(file, watcher)
-        .and_then(|()| give_back(file))
-        .is_ok();
-    for command in [F_SETSIG, libc::F_SETOWN] {
-        let _ = control(file, command, 0);
-    }
-    is_only
-}
-
 /// Whether any process has `file` open or mapped for writing; it must be open for reading only here. The check holds a
 /// lease for a moment. `false` also for another user's file, of which the kernel does not tell.
 pub fn has_writer(file: BorrowedFd<'_>) -> bool {

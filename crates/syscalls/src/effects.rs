@@ -15,8 +15,6 @@ pub enum Needs {
     Write,
     /// The open file behind its descriptor.
     FdTable,
-    /// The knowledge that its descriptors are not ready, or cannot be.
-    Idle,
     /// Credentials and working directory.
     View,
     /// A recent answer to the same call.

@@ -44,14 +44,6 @@ pub enum Call {
     SetIds(IdKind, [u32; 3]),
     /// A call that a sample answers, with the room for its output.
     Probe(Probe, u64),
-    /// poll(2) or epoll_wait(2) for input, without waiting. `output` is what it writes if nothing is ready.
-    Poll {
-        fds: Vec<i32>,
-        by_epoll: bool,
-        output: Vec<u8>,
-    },
-    /// epoll_ctl(2).
-    Watch { epoll: i32, fd: i32 },
     /// read(2), pread(2).
     Read {
         fd: i32,
@@ -107,7 +99,6 @@ pub enum Command {
         target: Target,
         cloexec: bool,
     },
-    Truncate(u64),
     GetCloexec,
     SetCloexec(bool),
     GetFlags,
@@ -177,7 +168,6 @@ impl Call {
                 }
                 _ => None,
             },
-            Needs::Idle => poll(nr, args, memory),
             Needs::View => Some(match nr {
                 libc::SYS_getcwd => (Call::Cwd { room: args[1] }, args[0]),
                 libc::SYS_getuid | libc::SYS_geteuid => (Call::Id(IdKind::User), 0),
@@ -210,7 +200,6 @@ fn command(nr: i64, &[_, first, second, third, ..]: &[u64; 6]) -> Option<Command
         (libc::SYS_dup3, _) if second as i32 & !libc::O_CLOEXEC == 0 => {
             dup(Target::Exactly, first, second as i32 != 0)?
         }
-        (libc::SYS_ftruncate, _) => Command::Truncate(first),
         (libc::SYS_fcntl, libc::F_DUPFD) => dup(Target::From, second, false)?,
         (libc::SYS_fcntl, libc::F_DUPFD_CLOEXEC) => dup(Target::From, second, true)?,
         (libc::SYS_fcntl, libc::F_GETFD) => Command::GetCloexec,
@@ -222,47 +211,6 @@ fn command(nr: i64, &[_, first, second, third, ..]: &[u64; 6]) -> Option<Command
         (libc::SYS_fadvise64, _) if second as i64 >= 0 && third as u32 <= 2 => Command::Advise,
         _ => return None,
     })
-}
-
-fn poll(nr: i64, args: &[u64; 6], memory: &dyn GuestMemory) -> Option<(Call, u64)> {
-    /// Bytes of `struct pollfd` and of `struct epoll_event`.
-    const ENTRY_BYTES: usize = 8;
-    const EVENT_BYTES: usize = 12;
-    const INPUT: i16 =
-        libc::POLLIN | libc::POLLRDNORM | libc::POLLPRI | libc::POLLERR | libc::POLLHUP;
-    match (nr, *args) {
-        (libc::SYS_epoll_ctl, [epoll, _, fd, event, ..]) => {
-            memory.read(event, &mut [0; EVENT_BYTES]).ok()?;
-            let (epoll, fd) = (epoll as i32, fd as i32);
-            Some((Call::Watch { epoll, fd }, 0))
-        }
-        (libc::SYS_epoll_wait, [epoll, at, count @ 1..=0xffff, 0, ..])
-        | (libc::SYS_epoll_pwait, [epoll, at, count @ 1..=0xffff, 0, 0, _]) => {
-            let call = Call::Poll {
-                fds: vec![epoll as i32],
-                by_epoll: true,
-                output: Vec::new(),
-            };
-            (at.checked_add(count * EVENT_BYTES as u64)? <= USER_END).then_some((call, at))
-        }
-        (libc::SYS_poll, [at, count @ 1..=8, 0, ..]) => {
-            let mut entries = vec![[0; ENTRY_BYTES]; count as usize];
-            memory.read(at, entries.as_flattened_mut()).ok()?;
-            let fds = entries.iter_mut().map(|entry| {
-                let [a, b, c, d, low, high, ..] = *entry;
-                entry[6..].fill(0);
-                (i16::from_ne_bytes([low, high]) & !INPUT == 0)
-                    .then_some(i32::from_ne_bytes([a, b, c, d]))
-            });
-            let call = Call::Poll {
-                fds: fds.collect::<Option<_>>()?,
-                by_epoll: false,
-                output: entries.concat(),
-            };
-            Some((call, at))
-        }
-        _ => None,
-    }
 }
 
 fn lookup(nr: i64, args: &[u64; 6], memory: &dyn GuestMemory) -> Option<(Call, u64)> {

@@ -12,14 +12,11 @@ mod log;
 mod lookups;
 mod observations;
 mod pending;
-mod polls;
-mod previews;
 mod readahead;
 mod reads;
 mod sample;
 mod validity;
 mod writes;
-mod written;
 
 use std::collections::hash_map::Entry;
 use std::ops::Range;
@@ -215,7 +212,7 @@ impl Client {
         child
     }
 
-    /// Drops the table of a program that has ended or left. Its deferred writes are logged.
+    /// Drops the table of a program that has ended or left.
     pub fn exit(&mut self, table: TableId) {
         if let Entry::Occupied(entry) = self.tables.entry(table) {
             entry.remove().end(&mut self.shared);
@@ -264,12 +261,6 @@ impl Client {
             Call::Read { fd, offset, bytes } => table.read(shared, caller, fd, offset, bytes),
             Call::Write { fd, offset, bytes } => table.offer_write(caller, fd, offset, bytes),
             Call::Probe(probe, room) => table.probe(caller, probe, room),
-            Call::Poll {
-                ref fds,
-                by_epoll,
-                ref output,
-            } => table.poll(shared, fds, by_epoll, output),
-            Call::Watch { epoll, fd } => table.watch(shared, epoll, fd),
             Call::Descriptor(fd, command) => table.command(shared, caller, fd, command),
         }
     }
@@ -313,7 +304,6 @@ impl Client {
     /// Ends all write credit.
     pub fn revoke_credit(&mut self) {
         for table in self.tables.values_mut() {
-            table.has_closed_output = false;
             table.return_files(&mut self.shared, |file| file.credit.is_some());
         }
     }

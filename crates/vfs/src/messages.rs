@@ -13,12 +13,8 @@ use crate::observations::Report;
 pub const DATA_MAX: u64 = 1 << 20;
 /// Longest file that a host keeps for later jobs when a guest has read all of it.
 pub const KEPT_MAX: u64 = 64 << 20;
-/// Longest file of which a host keeps what its guest has written.
-pub(crate) const WRITTEN_MAX: u64 = 16 << 20;
 /// Most bytes that a host requests before it has received them, for one file.
 pub const WINDOW_MAX: u64 = 32 << 20;
-/// Most bytes in one [`DeputyCall::Write`]: they reach a pipe whole, pipe(7).
-pub const PIPE_BUF: usize = 4096;
 
 /// Number of a delegation, unique within a job.
 pub type DelegationId = u64;
@@ -105,11 +101,8 @@ pub enum Kind {
     },
     /// A symbolic link, with its target.
     Symlink(#[serde(with = "serde_bytes")] Vec<u8>),
-    /// An open pipe or eventfd, or an epoll set of such, that is not ready for reading. It is recalled when it gets ready.
-    Idle {
-        /// Whether it is an epoll set.
-        is_epoll: bool,
-    },
+    /// The end of a pipe that a guest writes. It is recalled with its last reader.
+    Pipe,
 }
 
 /// What is known of the content of a regular file.
@@ -181,8 +174,6 @@ pub enum Op {
         #[serde(with = "serde_bytes")]
         data: Vec<u8>,
     },
-    /// Cuts a file with write credit.
-    Truncate { pid: i32, fd: i32, length: u64 },
     /// The rest of the write credit of this descriptor is not used.
     ReturnCredit { pid: i32, fd: i32 },
     /// A process has mapped a file, as content with this hash.
@@ -233,12 +224,6 @@ pub enum DeputyCall {
     SetCloexec { fd: i32, cloexec: bool },
     /// Sets the disposition of a signal to "ignore", or to the default.
     Ignore { signal: i32, is_ignored: bool },
-    /// Writes at most [`PIPE_BUF`] bytes to a pipe or a terminal.
-    Write {
-        fd: i32,
-        #[serde(with = "serde_bytes")]
-        data: Vec<u8>,
-    },
 }
 
 /// The delegations that are to come with the reply to a forwarded call.
@@ -258,8 +243,6 @@ pub struct Ask {
     pub file: Option<AskFile>,
     /// The same, also about the thread that the call makes.
     pub newborn: bool,
-    /// The attributes of the files behind these descriptors.
-    pub attrs: [Option<i32>; 2],
 }
 
 /// The part of an [`Ask`] about an open file.
@@ -271,12 +254,8 @@ pub struct AskFile {
     pub is_private: bool,
     /// It is used so often that home is to find that out.
     pub is_hot: bool,
-    /// It is wanted as [`Kind::Idle`].
-    pub only_idle: bool,
     /// Write credit in bytes, if it is a regular file.
     pub credit: u64,
-    /// Whether [`Opened::Stream`] is wanted if it is a pipe or a terminal.
-    pub streams: bool,
     /// Whether [`Opened::Pipe`] is wanted if it is a pipe, and what is known of its writers.
     pub writers: Option<Writers>,
     /// Its `FD_CLOEXEC`, if the call sets that.
@@ -318,8 +297,6 @@ pub struct Granted {
     pub file: Option<OpenFile>,
     /// As asked.
     pub sample: Vec<Probed>,
-    /// As asked, in that order.
-    pub attrs: Vec<Attrs>,
     /// When home has begun and ended to make this, by a counter that all of its threads advance.
     pub made: Option<(u64, u64)>,
 }
@@ -397,7 +374,7 @@ pub enum Locks {
 pub struct OpenFile {
     /// Its status flags: `F_GETFL` of fcntl(2).
     pub flags: i32,
-    /// Its file, if that is delegated. One that is open for writing is empty, and nobody else has it open.
+    /// Its file, if that is delegated.
     pub inode: Option<DelegationId>,
     /// Its offset, if no other process can use that meanwhile.
     pub offset: Option<u64>,
@@ -405,23 +382,6 @@ pub struct OpenFile {
     pub credit: u64,
     /// What it is.
     pub kind: Opened,
-    /// What it shows now, if that cannot be delegated.
-    pub preview: Option<Preview>,
-}
-
-/// Most bytes of a [`Preview`].
-pub const PREVIEW_MAX: usize = 32 << 10;
-
-/// The content of an open file that is not watched.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Preview {
-    /// Of a directory that has changed lately. It holds as long as a sample of [`Probe`]s.
-    Directory(Box<Attrs>, Listing),
-    /// Of a [generated](Opened::Generated) file that has just been opened, with the text that a first read would fix, if home can tell.
-    /// It holds as long.
-    Unread(Box<Attrs>, #[serde(with = "serde_bytes")] Option<Vec<u8>>),
-    /// Of a generated file. Its first read has fixed this text for all reads that follow without a seek.
-    Text(#[serde(with = "serde_bytes")] Vec<u8>),
 }
 
 /// The type of an [`OpenFile`].
@@ -430,14 +390,8 @@ pub enum Opened {
     /// A regular file or a directory.
     #[default]
     File,
-    /// A file of `/proc` or `/sys` that is open for reading.
-    Generated,
     /// A pipe that nobody else can write, so its room is certain. Its [`inode`](OpenFile::inode) is recalled with its last reader.
     Pipe,
-    /// A terminal or any other pipe, whose credit expires.
-    Stream,
     /// `/dev/null`, open for writing.
     Null,
-    /// See [`Kind::Idle`].
-    Idle,
 }

@@ -11,9 +11,7 @@ use foldhash::HashMap;
 
 use crate::attrs::Attrs;
 use crate::listing::Listing;
-use crate::messages::{
-    Content, Delegation, DelegationId, Inode, Kind, Need, PREVIEW_MAX, Preview, Update, Want,
-};
+use crate::messages::{Content, Delegation, DelegationId, Inode, Kind, Need, Update, Want};
 use crate::path::{self, Component, Unresolved};
 
 /// Largest listing that is delegated for a guest that opens its directory, and that comes with a failed lookup.
@@ -135,7 +133,7 @@ impl Delegation {
         {
             None => Component::Absent,
             Some((Kind::Directory(_), is_searchable)) => Component::Directory { is_searchable },
-            Some((Kind::File { .. } | Kind::Idle { .. }, _)) => Component::File,
+            Some((Kind::File { .. } | Kind::Pipe, _)) => Component::File,
             Some((Kind::Symlink(target), _)) => Component::Symlink(target.clone()),
         }
     }
@@ -241,15 +239,6 @@ impl<F: FileSystem> Server<F> {
         self.insert(Need::Open, delegation);
         self.send(host, id);
         Some(id)
-    }
-
-    /// Returns what a small directory with these `attrs` shows now, if it changes too often to be delegated.
-    pub fn preview(&mut self, id: DelegationId, attrs: Attrs) -> Option<Preview> {
-        if self.inode(id)?.kind != Kind::Directory(None) {
-            return None;
-        }
-        let listing = self.files.list(id, PREVIEW_MAX)?;
-        Some(Preview::Directory(attrs.into(), listing))
     }
 
     /// Returns the delegation of a canonical path, which is examined if it has none.

@@ -6,7 +6,6 @@ use std::io::Seek;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use nix::fcntl::{FcntlArg, fcntl};
@@ -17,9 +16,8 @@ use sys::window::Mailbox;
 use vfs::attrs::Attrs;
 use vfs::messages::{Ask, AskFile, Content, DelegationId, Granted, Kind, Need, OpenFile, Opened};
 
-use super::{previews, sample, streams, view};
-use crate::delegations::files::{Length, attrs_at, attrs_of};
-use crate::delegations::idle::Readiness;
+use super::{pipes, sample, view};
+use crate::delegations::files::{attrs_at, attrs_of};
 use crate::delegations::reservations::{Credit, credit_max};
 use crate::file_facts::file_systems;
 use crate::job::Job;
@@ -56,19 +54,13 @@ pub(crate) fn grant(
             .fd
             .or(i32::try_from(result).ok())
             .filter(|fd| *fd >= 0)?;
-        match asked.only_idle {
-            true => (result == 0).then(|| idle(job, deputy, fd))?,
-            false => open_file(job, thread, fd, asked),
-        }
+        open_file(job, thread, fd, asked)
     };
-    let attrs =
-        |fd: Option<i32>| attrs_at(&CString::new(format!("/proc/{}/fd/{}", thread.tid, fd?)).ok()?);
     let begun = next_moment();
     Granted {
         view: ask.view.then(|| view::of(job, thread)),
         descriptors: ask.descriptors.then(|| view::descriptors(thread)).flatten(),
         file: ask.file.and_then(file),
-        attrs: ask.attrs.into_iter().map_while(attrs).collect(),
         sample: match i32::try_from(result) {
             Ok(tid @ 1..) if ask.newborn => sample::take(job, thread, mailbox, Some(tid), false),
             _ if ask.sample => sample::take(job, thread, mailbox, None, ask.children),
@@ -84,20 +76,6 @@ fn next_moment() -> u64 {
     COUNT.fetch_add(1, SeqCst)
 }
 
-fn idle(job: &Job, deputy: &Deputy, fd: i32) -> Option<OpenFile> {
-    let host = &deputy.host;
-    // Output that is held for a snapshot makes no pipe ready.
-    let readiness = (!job.setup.survive).then(|| Readiness::of(deputy, fd))??;
-    let id = job.delegations.grant(host, |server| {
-        server.grant_open(host.number, |files, id| files.examine_idle(id, readiness))
-    })?;
-    Some(OpenFile {
-        inode: Some(id),
-        kind: Opened::Idle,
-        ..OpenFile::default()
-    })
-}
-
 fn path_of(file: &File) -> Option<std::path::PathBuf> {
     fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).ok()
 }
@@ -109,15 +87,11 @@ fn open_file(job: &Job, thread: &DeputyThread, fd: i32, asked: AskFile) -> Optio
     let system = file_systems::kind_at(link.as_ref())?;
     // The link has the mode of the descriptor.
     let only_reads = || fs::symlink_metadata(&link).is_ok_and(|meta| meta.permissions().readonly());
-    if sys::file_systems::is_generated(system) {
-        (asked.is_private && only_reads()).then_some(())?;
-        return previews::generated(job, thread, fd, asked.fd.is_none());
-    }
     // In a container, a file that counts CPUs may be a regular one.
     job.procfs.cpus.file(thread, fd).is_none().then_some(())?;
-    let is_stream = || {
+    let may_be_written = || {
         fs::metadata(&link)
-            .is_ok_and(|meta| meta.file_type().is_fifo() || meta.file_type().is_char_device())
+            .is_ok_and(|meta| meta.file_type().is_fifo() || meta.rdev() == NULL_DEVICE)
     };
     let reads_network = || {
         only_reads().then_some(())?;
@@ -126,8 +100,8 @@ fn open_file(job: &Job, thread: &DeputyThread, fd: i32, asked: AskFile) -> Optio
         files.mounts.get(mount)?.term
     };
     let is_local = sys::file_systems::is_local(system);
-    let may_be_stream = asked.streams || asked.writers.is_some();
-    (is_local || may_be_stream && is_stream() || reads_network().is_some()).then_some(())?;
+    (is_local || asked.writers.is_some() && may_be_written() || reads_network().is_some())
+        .then_some(())?;
     let mut theirs = File::from(pidfd::getfd(deputy.pidfd.as_fd(), fd).ok()?);
     let flags = fcntl(&theirs, FcntlArg::F_GETFL)
         .ok()
@@ -144,8 +118,8 @@ fn open_file(job: &Job, thread: &DeputyThread, fd: i32, asked: AskFile) -> Optio
             let kind = Opened::Null;
             return Some(OpenFile { kind, ..file });
         }
-        libc::S_IFIFO | libc::S_IFCHR if writes && !job.setup.survive => {
-            return streams::grant(job, deputy, (fd, &theirs), file, asked);
+        libc::S_IFIFO if writes && job.setup.write_behind && !job.setup.survive => {
+            return pipes::grant(job, deputy, (fd, &theirs), file, asked.writers?);
         }
         libc::S_IFREG | libc::S_IFDIR => {}
         _ => return None,
@@ -165,25 +139,12 @@ fn open_file(job: &Job, thread: &DeputyThread, fd: i32, asked: AskFile) -> Optio
             || file.offset.is_some() && deputy.recovery().can_hold_writes(deputy.subject()));
     if reads && !asked.only_close {
         file.inode = for_reading(job, deputy, &theirs, &attrs, offset);
-        if attrs.kind() == libc::S_IFDIR && is_local && asked.fd.is_none() {
-            let server = &mut lock(&job.delegations.state).server;
-            file.preview = file.inode.and_then(|id| server.preview(id, attrs));
-        }
     } else if writes && asked.credit > 0 && may_defer {
         file.credit = asked.credit.min(credit_max(&theirs, attrs.size()));
         if is_held {
             file.credit = file.credit.min(HELD_CREDIT_MAX);
         }
-        let length = for_writing(job, deputy, fd, &theirs, &attrs, file.credit)?;
-        if attrs.size() == 0 && file.offset.is_some() && !is_held {
-            let host = &deputy.host;
-            let examine = |files: &mut crate::delegations::files::Files, id| {
-                files.examine_written(id, &theirs, &length)
-            };
-            file.inode = job
-                .delegations
-                .grant(host, |server| server.grant_open(host.number, examine));
-        }
+        for_writing(job, deputy, fd, &theirs, &attrs, file.credit)?;
     }
     // A file that has just been opened can at least be closed without home.
     Some(file).filter(|file| file.inode.is_some() || file.credit > 0 || reads && asked.fd.is_none())
@@ -247,7 +208,7 @@ fn for_writing(
     theirs: &File,
     attrs: &Attrs,
     bytes: u64,
-) -> Option<Arc<Length>> {
+) -> Option<()> {
     let is_unlimited =
         |pid| limits::get(pid, RLIMIT_FSIZE).is_ok_and(|limit| limit.soft == UNLIMITED);
     let meta = theirs.metadata().ok()?;
@@ -258,17 +219,15 @@ fn for_writing(
         mounts.get(attrs.mount())?;
         Some(mounts.is_busy(attrs.mount()))
     })?;
-    let (path, length) = (path_of(theirs)?, Arc::<Length>::default());
+
     let credit = Credit {
         host: deputy.host.number,
         bytes,
-        path,
+        path: path_of(theirs)?,
         meta,
-        length: Arc::clone(&length),
         is_lasting,
     };
     job.delegations
         .reservations
         .reserve((deputy.pid, fd), theirs, credit)
-        .map(|()| length)
 }

@@ -22,7 +22,7 @@ pub(super) fn wait(job: &Job, host: &Arc<Host>) {
         let mut is_any_behind = false;
         for leader in job.deputies.leaders_at(host) {
             let deputy = &leader.deputy;
-            if !deputy.replay().has_quick_call()
+            if !deputy.replay().has_call()
                 || leader.is_stopped.load(SeqCst)
                 || deputy.recovery().is_frozen()
             {
@@ -34,7 +34,7 @@ pub(super) fn wait(job: &Job, host: &Arc<Host>) {
             pause_point("slow-replay", 5);
             is_any_behind |= idle.is_some() || deputy.replay().is_under_way();
             if let Some(idle) = idle.filter(|_| since.elapsed() > LANE_WITHIN) {
-                replay::make_quick_calls(job, idle);
+                replay::make_calls(job, idle);
             }
         }
         if !is_any_behind {

@@ -18,7 +18,7 @@ use sys::thread::{SMALL_STACK_BYTES, lock};
 use vfs::messages::{DATA_MAX, DelegationId, DeputyCall, KEPT_MAX, Op, Update};
 use vfs::path::PATH_MAX;
 
-use super::streams;
+use super::pipes;
 use crate::hosts::Host;
 use crate::inbox::Order;
 use crate::job::Job;
@@ -121,13 +121,6 @@ fn apply(
                     .write(deputy.subject(), fd, (offset, &data), write);
             }
         }
-        Op::Truncate { pid, fd, length } => {
-            if let Some(deputy) =
-                deputy(pid).filter(|deputy| deputy.recovery().expose("it has truncated a file"))
-            {
-                truncate(job, &deputy, fd, length);
-            }
-        }
         Op::ReturnCredit { pid, fd } => {
             drop(deputy(pid).inspect(|_| delegations.reservations.end(|key| *key == (pid, fd))))
         }
@@ -206,17 +199,15 @@ fn write(job: &Job, deputy: &Deputy, fd: i32, offset: Option<u64>, data: &[u8]) 
         return;
     };
     // Credit ends behind the last write in the log, unless the process is killed first.
-    let Some(length) = job.delegations.reservations.length((deputy.pid, fd)) else {
-        if data.len() <= streams::PIPE_BYTES_MAX as usize
-            && streams::is_pipe(&file)
-            && let Err(error) = streams::write(&file, data)
+    if !job.delegations.reservations.has((deputy.pid, fd)) {
+        if data.len() <= pipes::PIPE_BYTES_MAX as usize
+            && pipes::is_pipe(&file)
+            && let Err(error) = pipes::write(&file, data)
         {
             fail(job, deputy, fd, &error);
         }
         return;
-    };
-    let end = offset.map_or(0, |offset| offset.saturating_add(data.len() as u64));
-    length.most.fetch_max(end, SeqCst);
+    }
     let mut done = 0;
     while done < data.len() {
         let fault = point("write-back").and_then(|()| point_after_first("later-write-back"));
@@ -230,22 +221,6 @@ fn write(job: &Job, deputy: &Deputy, fd: i32, offset: Option<u64>, data: &[u8]) 
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return fail(job, deputy, fd, &error),
             Ok(0) => return fail(job, deputy, fd, &io::ErrorKind::WriteZero.into()),
-        }
-    }
-    length.least.fetch_max(end, SeqCst);
-}
-
-/// Cuts a file with write credit to so many `bytes`.
-fn truncate(job: &Job, deputy: &Deputy, fd: i32, bytes: u64) {
-    if let Some(length) = job.delegations.reservations.length((deputy.pid, fd))
-        && bytes <= length.most.load(SeqCst)
-        && let Some(file) = file_of(job, deputy, fd)
-    {
-        length.is_cut.store(true, SeqCst);
-        length.least.fetch_min(bytes, SeqCst);
-        match file.set_len(bytes) {
-            Ok(()) => length.most.store(bytes, SeqCst),
-            Err(error) => fail(job, deputy, fd, &error),
         }
     }
 }

@@ -29,25 +29,24 @@ use crate::job::Job;
 use crate::process::deputy::{DeputyThread, has_returned};
 use crate::user_message;
 
-/// Time between two attempts to write to a full descriptor that another process has made nonblocking, or to open a
-/// file while the kernel has no room for one.
+/// Time between two attempts to open a file while the kernel has no room for one.
 const FULL_PAUSE: Duration = Duration::from_millis(1);
 
 /// Has `thread` make the calls that wait for its process.
 pub(crate) fn catch_up(job: &Job, thread: &DeputyThread) {
     let replay = thread.deputy.replay();
-    if replay.has_quick_call() {
+    if replay.has_call() {
         pause_point("slow-replay", 2);
     }
     let _making = lock(&replay.making);
-    make_while(job, thread, || true);
+    make_all(job, thread);
 }
 
-/// Has an idle `thread` make those calls up to the first that could block, unless a lane has it make them.
-pub(super) fn make_quick_calls(job: &Job, thread: &DeputyThread) {
+/// Has an idle `thread` make those calls, unless a lane has it make them.
+pub(super) fn make_calls(job: &Job, thread: &DeputyThread) {
     let replay = thread.deputy.replay();
     if let Ok(_making) = replay.making.try_lock() {
-        make_while(job, thread, || replay.has_quick_call());
+        make_all(job, thread);
     }
 }
 
@@ -58,25 +57,10 @@ pub(super) fn is_idle(thread: &DeputyThread) -> bool {
         && thread.mailbox.try_lock().is_some()
 }
 
-/// Has `thread`, whose body has ended, make the calls that it has left behind: all other threads may be waiting for one of them.
-pub(crate) fn catch_up_before_end(job: &Job, thread: &DeputyThread) {
-    let deputy = &thread.deputy;
-    while deputy.replay().has_quick_call()
-        && is_idle(thread)
-        && !thread.is_stopped.load(Ordering::SeqCst)
-        && !deputy.recovery().is_frozen()
-    {
-        match deputy.replay().is_under_way() {
-            true => std::thread::sleep(FULL_PAUSE),
-            false => return make_quick_calls(job, thread),
-        }
-    }
-}
-
-fn make_while(job: &Job, thread: &DeputyThread, is_wanted: impl Fn() -> bool) {
+fn make_all(job: &Job, thread: &DeputyThread) {
     let replay = thread.deputy.replay();
     let next = || lock(&replay.queue).front().cloned();
-    while let Some((call, file)) = next().filter(|_| is_wanted()) {
+    while let Some((call, file)) = next() {
         thread.begins();
         if !has_returned(make(job, thread, call, file.as_deref())) {
             // The thread has ended. Another one goes on.
@@ -115,7 +99,6 @@ fn make(job: &Job, thread: &DeputyThread, made: DeputyCall, file: Option<&File>)
         }
         DeputyCall::Close(fd) => close(job, thread, fd),
         DeputyCall::Seek { fd, offset } => {
-            crate::procfs::note_offset(thread, fd);
             call(thread, libc::SYS_lseek, &[], |_| [fd as u64, offset])
         }
         DeputyCall::SetCloexec { fd, cloexec } => {
@@ -127,7 +110,6 @@ fn make(job: &Job, thread: &DeputyThread, made: DeputyCall, file: Option<&File>)
             let args = |at| [signal as u64, at, 0, 8];
             call(thread, libc::SYS_rt_sigaction, action.as_flattened(), args)
         }
-        DeputyCall::Write { fd, data } => write(thread, fd, &data),
     }
 }
 
@@ -272,24 +254,4 @@ fn copy_of(file: &File) -> io::Result<File> {
     }
     copy.set_modified(file.metadata()?.modified()?)?;
     Ok(copy)
-}
-
-/// After an error the data are lost, as they are natively when the reader ends before it has read them. The guest
-/// gets the error from a later write.
-fn write(thread: &DeputyThread, fd: i32, mut data: &[u8]) -> i64 {
-    while !data.is_empty() {
-        match call(thread, libc::SYS_write, data, |at| {
-            [fd as u64, at, data.len() as u64]
-        }) {
-            bytes @ 1.. => {
-                let (deputy, written) = (&thread.deputy, data.split_off(..bytes as usize));
-                deputy
-                    .recovery()
-                    .note_written(deputy.pid, fd, written.unwrap_or_default());
-            }
-            full if full == -i64::from(libc::EAGAIN) => std::thread::sleep(FULL_PAUSE),
-            failed => return failed,
-        }
-    }
-    0
 }

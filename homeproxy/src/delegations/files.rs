@@ -11,7 +11,6 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -30,7 +29,6 @@ use vfs::server::{Change, FileSystem};
 
 use super::Neighbours;
 use super::files::network::NetworkPath;
-use super::idle::Readiness;
 use super::mounts::Mounts;
 use super::notifier::Notifier;
 use crate::file_facts::file_systems;
@@ -63,15 +61,6 @@ const ALWAYS: Events = Events::IN_ATTRIB
     .union(Events::IN_MOVE_SELF)
     .union(Events::IN_DELETE_SELF);
 
-/// Least and most length of a file while its guest's writes are applied.
-#[derive(Default)]
-pub(crate) struct Length {
-    pub(crate) least: AtomicU64,
-    pub(crate) most: AtomicU64,
-    /// The guest has cut it, which sets its times.
-    pub(crate) is_cut: AtomicBool,
-}
-
 /// What it means that somebody opens a file. The kernel does not report what is written through a mapping.
 enum OnOpen {
     /// Nothing: it is no regular file, or its writers cannot be found.
@@ -80,8 +69,6 @@ enum OnOpen {
     Probe,
     /// The delegation ends.
     Recall,
-    /// The same, for a file that a guest writes and has to itself.
-    Exclusive(Arc<Length>),
 }
 
 struct Watched {
@@ -107,8 +94,8 @@ pub(crate) struct Files {
     by_watch: HashMap<Watch, Vec<DelegationId>>,
     /// A guest may have these open before its deputy has, which has to get the very same file.
     open: HashMap<DelegationId, Arc<File>>,
-    /// For each idle descriptor its [`Readiness`].
-    idle: HashMap<DelegationId, OwnedFd>,
+    /// For each pipe, an epoll set that is ready when the pipe has no reader.
+    pipes: HashMap<DelegationId, OwnedFd>,
     /// Those on network file systems, and the bytes of their copies.
     network: HashMap<DelegationId, NetworkPath>,
     copied_bytes: u64,
@@ -398,40 +385,14 @@ impl Files {
         Some(inode)
     }
 
-    /// Examines a regular file that a guest has open for writing, if it is empty and nobody else has it open.
-    pub(crate) fn examine_written(
-        &mut self,
-        id: DelegationId,
-        theirs: &File,
-        length: &Arc<Length>,
-    ) -> Option<Inode> {
-        let (file, watcher) = (open_with(&link_to(theirs)?, libc::O_PATH)?, self.watcher()?);
-        let watch = (
-            Events::IN_OPEN | Events::IN_MODIFY,
-            OnOpen::Exclusive(Arc::clone(length)),
-        );
-        let mut inode = self.add((id, link_to(&file)?), watch, Some(file), |_, _| {
-            sys::lease::is_only_open(theirs.as_fd(), watcher).then_some(())?;
-            let attrs = attrs_of(theirs).filter(|attrs| attrs.size() == 0)?;
-            Some((attrs, regular(attrs, Content::Unhashed)))
-        })?;
-        inode.attrs = self.watched.get(&id).map(|watched| watched.attrs);
-        self.count += 1;
-        Some(inode)
-    }
-
-    /// Watches a descriptor of a guest that is not ready.
-    pub(crate) fn examine_idle(
-        &mut self,
-        id: DelegationId,
-        Readiness { set, is_epoll }: Readiness,
-    ) -> Option<Inode> {
-        (self.idle.len() < self.files_max / 4).then_some(())?;
-        self.notifier.watch_idle(&set, id)?;
-        self.idle.insert(id, set);
+    /// Watches a pipe that a guest writes. The epoll `set` is ready when the pipe has no reader.
+    pub(crate) fn examine_pipe(&mut self, id: DelegationId, set: OwnedFd) -> Option<Inode> {
+        (self.pipes.len() < self.files_max / 4).then_some(())?;
+        self.notifier.watch_pipe(&set, id)?;
+        self.pipes.insert(id, set);
         self.count += 1;
         Some(Inode {
-            kind: Kind::Idle { is_epoll },
+            kind: Kind::Pipe,
             is_executable: false,
             is_open: false,
             is_private: false,
@@ -470,15 +431,6 @@ impl Files {
         let is_opened = events.contains(Events::IN_OPEN);
         let has_changed = match &watched.on_open {
             _ if !harmless.contains(events) => true,
-            OnOpen::Exclusive(length) => {
-                let (least, now) = (length.least.load(SeqCst), self.current(id));
-                let most = length.most.load(SeqCst);
-                let is_ours = |now: Attrs| {
-                    (least..=most).contains(&now.size())
-                        && (most > 0 || length.is_cut.load(SeqCst) || now == watched.attrs)
-                };
-                return (is_opened || !now.is_some_and(is_ours)).then_some(Change::Inode(id));
-            }
             _ if is_regular && events.contains(Events::IN_MODIFY) => true,
             OnOpen::Probe => is_opened && has_writer() != Some(false),
             OnOpen::Recall => is_opened,
@@ -661,9 +613,9 @@ impl FileSystem for Files {
 
     fn unwatch(&mut self, id: DelegationId) {
         self.count -= 1;
-        self.idle
+        self.pipes
             .remove(&id)
-            .inspect(|set| self.notifier.unwatch_idle(set));
+            .inspect(|set| self.notifier.unwatch_pipe(set));
         if let Some(watched) = self.watched.remove(&id) {
             self.directory_modes.remove(os(&watched.path));
             self.release_watch(watched.watch, id);

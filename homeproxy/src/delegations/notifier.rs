@@ -1,5 +1,5 @@
-//! The kernel's reports of changes: inotify(7) for files, the mount table for mounts, and epoll(7) for idle
-//! descriptors.
+//! The kernel's reports of changes: inotify(7) for files, the mount table for mounts, and epoll(7) for the
+//! readers of pipes.
 
 use std::ffi::CStr;
 use std::io;
@@ -20,7 +20,7 @@ pub(super) struct Notifier(Mutex<Option<State>>);
 struct State {
     inotify: Watcher,
     mounts: Table,
-    idle: Epoll,
+    pipes: Epoll,
     reports: Reports,
     /// Reports have been taken whose recalls are not queued yet.
     is_handling: bool,
@@ -30,7 +30,7 @@ struct State {
 pub(super) struct Reports {
     pub(super) events: Vec<Event>,
     pub(super) have_mounts_changed: bool,
-    /// Delegations of descriptors that have become ready.
+    /// Delegations of pipes that have lost their last reader.
     pub(super) ready: Vec<u64>,
 }
 
@@ -38,14 +38,14 @@ pub(super) struct Reports {
 pub(super) struct Alarm {
     inotify: OwnedFd,
     mounts: Table,
-    idle: OwnedFd,
+    pipes: OwnedFd,
 }
 
-fn wait(inotify: &impl AsFd, mounts: &Table, idle: &OwnedFd, timeout: PollTimeout) -> [bool; 3] {
+fn wait(inotify: &impl AsFd, mounts: &Table, pipes: &OwnedFd, timeout: PollTimeout) -> [bool; 3] {
     let mut all = [
         PollFd::new(inotify.as_fd(), PollFlags::POLLIN),
         mounts.event(),
-        PollFd::new(idle.as_fd(), PollFlags::POLLIN),
+        PollFd::new(pipes.as_fd(), PollFlags::POLLIN),
     ];
     while poll(&mut all, timeout) == Err(nix::Error::EINTR) {}
     all.map(|one| one.any() == Some(true))
@@ -55,17 +55,21 @@ impl Alarm {
     /// Returns `false` if nothing has happened in that time.
     pub(super) fn wait(&self, longest: Duration) -> bool {
         let timeout = PollTimeout::try_from(longest).unwrap_or(PollTimeout::MAX);
-        wait(&self.inotify, &self.mounts, &self.idle, timeout).contains(&true)
+        wait(&self.inotify, &self.mounts, &self.pipes, timeout).contains(&true)
     }
 }
 
 impl State {
     /// Reads what the kernel has. Returns whether there are reports.
     fn read(&mut self) -> bool {
-        let [has_events, have_mounts_changed, has_ready] =
-            wait(&self.inotify, &self.mounts, &self.idle.0, PollTimeout::ZERO);
+        let [has_events, have_mounts_changed, has_ready] = wait(
+            &self.inotify,
+            &self.mounts,
+            &self.pipes.0,
+            PollTimeout::ZERO,
+        );
         let mut ready = [EpollEvent::empty(); 16];
-        while has_ready && let Ok(count @ 1..) = self.idle.wait(&mut ready, PollTimeout::ZERO) {
+        while has_ready && let Ok(count @ 1..) = self.pipes.wait(&mut ready, PollTimeout::ZERO) {
             self.reports
                 .ready
                 .extend(ready[..count].iter().map(EpollEvent::data));
@@ -85,16 +89,16 @@ impl Notifier {
     pub(super) fn begin(&self) -> io::Result<(Alarm, usize)> {
         let inotify = Watcher::new()?;
         let share = inotify.share;
-        let idle = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
+        let pipes = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         let alarm = Alarm {
             inotify: inotify.as_fd().try_clone_to_owned()?,
             mounts: Table::open()?,
-            idle: idle.0.try_clone()?,
+            pipes: pipes.0.try_clone()?,
         };
         let state = State {
             inotify,
             mounts: Table::open()?,
-            idle,
+            pipes,
             reports: Reports::default(),
             is_handling: false,
         };
@@ -130,13 +134,13 @@ impl Notifier {
     }
 
     /// Has `id` reported once, when the epoll `set` is ready.
-    pub(super) fn watch_idle(&self, set: &OwnedFd, id: u64) -> Option<()> {
+    pub(super) fn watch_pipe(&self, set: &OwnedFd, id: u64) -> Option<()> {
         let event = EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLONESHOT, id);
-        lock(&self.0).as_ref()?.idle.add(set, event).ok()
+        lock(&self.0).as_ref()?.pipes.add(set, event).ok()
     }
 
-    pub(super) fn unwatch_idle(&self, set: &OwnedFd) {
-        lock(&self.0).as_ref().map(|state| state.idle.delete(set));
+    pub(super) fn unwatch_pipe(&self, set: &OwnedFd) {
+        lock(&self.0).as_ref().map(|state| state.pipes.delete(set));
     }
 
     /// Reads what the kernel has. Returns whether there are changes that hosts may not have been sent.

@@ -8,14 +8,13 @@ use std::fs::{self, File, Metadata};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use nix::fcntl::{FallocateFlags, fallocate};
 use sys::file_systems::{OVERLAYFS, TMPFS};
 use sys::thread::lock;
 
-use super::files::Length;
 use crate::file_facts::file_systems::free_bytes;
 use crate::file_facts::watchers;
 
@@ -35,7 +34,6 @@ pub(crate) struct Credit {
     pub(crate) bytes: u64,
     pub(crate) path: PathBuf,
     pub(crate) meta: Metadata,
-    pub(crate) length: Arc<Length>,
     /// Whether its mount is busy anyway, so that the empty unnamed file may stay open for the next credit.
     pub(crate) is_lasting: bool,
 }
@@ -127,12 +125,9 @@ impl Reservations {
         is_enough.then(|| drop(state.credits.insert(key, credit)))
     }
 
-    /// Returns the expected length of the file of a descriptor with credit.
-    pub(crate) fn length(&self, key: (i32, i32)) -> Option<Arc<Length>> {
-        lock(&self.state)
-            .credits
-            .get(&key)
-            .map(|credit| Arc::clone(&credit.length))
+    /// Whether a descriptor has credit.
+    pub(crate) fn has(&self, key: (i32, i32)) -> bool {
+        lock(&self.state).credits.contains_key(&key)
     }
 
     /// Ends the credit of the descriptors that `is_meant`, and frees its room.

@@ -87,15 +87,6 @@ impl OpenFiles {
         }
     }
 
-    /// Has reads behind the start of a file continue in `text`. Returns whether there is room for that.
-    pub(crate) fn keep(&self, text: Text) -> bool {
-        self.note(text.0, true);
-        let mut texts = lock(&self.texts);
-        let has_room = texts.len() < TEXTS_MAX;
-        texts.extend(has_room.then_some(text));
-        has_room
-    }
-
     /// Whether descriptor `fd` may be such a file.
     pub(crate) fn is_noted(&self, fd: i32) -> bool {
         self.any.load(Ordering::SeqCst) && lock(&self.noted).contains(&fd)

@@ -256,7 +256,6 @@ impl Journal {
             | DeputyCall::Seek { fd, .. }
             | DeputyCall::SetCloexec { fd, .. } => (Some(fd), None),
             DeputyCall::Ignore { .. } | DeputyCall::Name { .. } => (None, None),
-            DeputyCall::Write { fd, .. } => return self.prints_to(fd) || self.owns(fd),
             DeputyCall::Replace { .. } => return false,
         };
         self.opened.extend(made);

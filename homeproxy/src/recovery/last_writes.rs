@@ -1,4 +1,4 @@
-//! Makes the writes that a killed deputy would have made.
+//! Writes the output that is held for a killed deputy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,13 +12,10 @@ use crate::process::deputy::Deputy;
 const ROOM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Answers [`Question::LastWrites`](crate::tracer::Question::LastWrites).
-pub(crate) fn finish(inbox: &Arc<Inbox>, deputy: Arc<Deputy>, written: usize) {
+pub(crate) fn finish(inbox: &Arc<Inbox>, deputy: Arc<Deputy>) {
     let inbox = Arc::clone(inbox);
     let finish = move || {
-        let deferred = deputy.replay().take_writes(&deputy, written);
-        deputy
-            .recovery()
-            .finish_output(deputy.subject(), deferred, ROOM_TIMEOUT);
+        deputy.recovery().finish_output(ROOM_TIMEOUT);
         inbox.order(Order::WritesFinished { pid: deputy.pid });
     };
     if sys::thread::spawn("last-writes", SMALL_STACK_BYTES, finish.clone()).is_err() {

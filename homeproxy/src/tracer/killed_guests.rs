@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use protocol::messages::control::ToHost;
-use sys::{ptrace, stub};
 
 use super::{Deadline, Question, Result, Step, Tracer};
 use crate::hosts::timeout;
@@ -24,8 +23,6 @@ const FLUSH_MAX: Duration = Duration::from_secs(15 * 60);
 /// The leader of such a deputy.
 pub(super) struct KilledGuest {
     deputy: Arc<Deputy>,
-    /// Bytes of its first deferred write that it had made when it was killed.
-    written: usize,
     since: Instant,
     /// The length of its host's log, and since when that is so.
     progress: (u64, Instant),
@@ -37,15 +34,6 @@ impl Tracer {
     /// Keeps the `leader` of a deputy stopped at its end, and has its body killed.
     pub(super) fn await_flush(&mut self, leader: &DeputyThread) -> Result<()> {
         let (deputy, pid) = (Arc::clone(&leader.deputy), leader.tid);
-        let regs = ptrace::registers(pid)?;
-        let has_written = deputy.replay().is_under_way()
-            && regs.rip.wrapping_sub(leader.place.address) == stub::calling_offset()
-            && regs.orig_rax == libc::SYS_write as u64;
-        let written = if has_written {
-            (regs.rax as i64).max(0) as usize
-        } else {
-            0
-        };
         self.end_transit(&deputy);
         deputy.host.tell(&ToHost::KillAndFlush { pid });
         leader.abandon();
@@ -53,7 +41,6 @@ impl Tracer {
             pid,
             KilledGuest {
                 deputy,
-                written,
                 since: Instant::now(),
                 progress: (0, Instant::now()),
                 next_check: None,
@@ -115,8 +102,8 @@ impl Tracer {
             return;
         };
         killed.next_check = None;
-        let (deputy, written) = (Arc::clone(&killed.deputy), killed.written);
-        self.ask(Question::LastWrites { deputy, written });
+        let deputy = Arc::clone(&killed.deputy);
+        self.ask(Question::LastWrites(deputy));
     }
 
     pub(super) fn writes_finished(&mut self, pid: i32) {

@@ -155,8 +155,8 @@ pub(crate) enum Question {
     ThreadEnded(Arc<DeputyThread>),
     /// A body has ended with a wait status, or has failed. [`Core::end_guest`] or [`Core::fail_guest`], unless it is recovered.
     BodyEnded(Arc<Deputy>, Result<i32, Reason>),
-    /// A killed deputy has `written` so many bytes of its deferred writes. It ends at [`Order::WritesFinished`](crate::inbox::Order::WritesFinished).
-    LastWrites { deputy: Arc<Deputy>, written: usize },
+    /// Output may be held for a killed deputy. It ends at [`Order::WritesFinished`](crate::inbox::Order::WritesFinished).
+    LastWrites(Arc<Deputy>),
     /// The command ends with this wait status. Its last thread resumes when this has been handled.
     Report(i32),
     /// Another thread wants something of a feature.

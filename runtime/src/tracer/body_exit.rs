@@ -1,20 +1,13 @@
 //! The end of a body or of one of its threads: home is told, and what it has used.
 
-use std::sync::{Arc, mpsc};
-use std::time::Duration;
+use std::sync::Arc;
 
 use image::process_state::cpu_time::Spent;
 use protocol::messages::control::ToHome;
 use sys::ptrace::Usage;
-use sys::thread::lock;
 
 use super::Tracer;
-use crate::guest::Thread;
 use crate::host_tid::HostTid;
-use crate::lanes::client::CallLane;
-
-/// Longest wait for the deferred writes of a process that a signal has ended: others may have filled its pipe.
-const KILLED_WAIT: Duration = Duration::from_secs(5);
 
 impl Tracer {
     /// A body has ended and has used this. Reports it to home.
@@ -81,10 +74,7 @@ impl Tracer {
         process.signals.forget_thread(thread.tid, outer);
         process.pool.leave();
         // A worker that still waits at home keeps the lane until home answers.
-        let has_legacy = !process.has_threads()
-            && self.supervisor.files.has_legacy(&thread)
-            && thread.call.request().is_none();
-        if !has_legacy && let Some(link) = thread.link.try_lock().and_then(|mut link| link.take()) {
+        if let Some(link) = thread.link.try_lock().and_then(|mut link| link.take()) {
             self.supervisor.lanes.recycle(link);
         }
         // A process that has left may be on its way back, with objects that its next body is about to map.
@@ -96,7 +86,6 @@ impl Tracer {
         }
         if outer != process.outer {
             if !process.migration.is_superseded() {
-                self.supervisor.files.log_unconfirmed(&thread);
                 self.tell(&ToHome::ThreadExited {
                     body: process.body,
                     tid: thread.tid,
@@ -142,32 +131,8 @@ impl Tracer {
                 );
                 self.tell(&ToHome::Say { pid, text });
             }
-            match has_legacy {
-                true => self.report_after_calls(thread, wait_status),
-                false => self.tell(&ToHome::BodyExited { body, wait_status }),
-            }
+            self.tell(&ToHome::BodyExited { body, wait_status });
             protocol::fault_injection::crash_point("exited");
         }
-    }
-
-    /// Reports the end of a process when home has made the deferred calls on its lane.
-    fn report_after_calls(&self, thread: Arc<Thread>, wait_status: i32) {
-        let body = thread.process.body;
-        let (supervisor, (done, is_done)) = (Arc::clone(&self.supervisor), mpsc::channel());
-        self.supervisor.helpers.run(Box::new(move || {
-            // Fails if nobody waits any more.
-            let _ = done.send(lock(&thread.link).as_mut().map(CallLane::barrier).is_some());
-        }));
-        self.supervisor.helpers.run(Box::new(move || {
-            let longest = if libc::WIFEXITED(wait_status) {
-                Duration::MAX
-            } else {
-                KILLED_WAIT
-            };
-            let _ = is_done.recv_timeout(longest);
-            supervisor
-                .home
-                .tell(&ToHome::BodyExited { body, wait_status });
-        }));
     }
 }

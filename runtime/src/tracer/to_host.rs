@@ -322,7 +322,7 @@ impl Tracer {
             now: delegations.now(),
             rtt: round_trip::time(),
             may_write: false,
-            isolation: Isolation::Alone(SignalCount(0)),
+            isolation: Isolation::Private(SignalCount(0)),
         };
         let granted = std::mem::take(&mut arrival.granted);
         let table =

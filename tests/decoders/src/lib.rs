@@ -122,7 +122,7 @@ fn updates(bytes: &[u8]) {
         now: Duration::ZERO,
         rtt: Duration::ZERO,
         may_write: true,
-        isolation: Isolation::Alone(SignalCount(0)),
+        isolation: Isolation::Private(SignalCount(0)),
     };
     caller.table = client.arrive(&caller, 1, granted, None);
     for path in ["/", "/a", "a/../b"] {

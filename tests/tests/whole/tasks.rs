@@ -40,7 +40,7 @@ open(\"made\", \"w\").write(\"whole\"); os.write(5, b\"five\n\"); sys.exit(7)" L
 
 #[test]
 fn the_tasks_of_a_confined_job_have_its_rights() {
-    if !homenode_tests::way::can_confine() {
+    if !homenode_tests::can_confine() {
         return;
     }
     let said = printed(
@@ -61,7 +61,7 @@ fn the_tasks_of_a_confined_job_have_its_rights() {
 
 #[test]
 fn a_confined_job_gets_only_tasks_through_the_doors_of_its_supervisor() {
-    if !homenode_tests::way::can_confine() {
+    if !homenode_tests::can_confine() {
         return;
     }
     let said = printed(

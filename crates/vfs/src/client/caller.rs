@@ -30,10 +30,8 @@ pub struct NewsCount(pub u64);
 /// Who else can use the memory of a process. Through memory it learns and tells things that the host does not see.
 #[derive(Debug, Clone, Copy)]
 pub enum Isolation {
-    /// Nobody: the process has one thread.
-    Alone(SignalCount),
-    /// Its other threads.
-    Threads(SignalCount),
+    /// Only its threads.
+    Private(SignalCount),
     /// Its parent or its child, during a vfork.
     Vfork(SignalCount),
     /// Other guests of this host.
@@ -50,18 +48,10 @@ pub(super) enum Heard {
 }
 
 impl Isolation {
-    /// The signals of a process that can tell nothing but by the calls of its one thread. Its writes to a pipe may be deferred.
-    pub(super) fn if_alone(self) -> Option<SignalCount> {
-        match self {
-            Isolation::Alone(signals) => Some(signals),
-            _ => None,
-        }
-    }
-
     /// The signals of a process whose memory no other process uses.
     pub fn if_private(self) -> Option<SignalCount> {
         match self {
-            Isolation::Alone(signals) | Isolation::Threads(signals) => Some(signals),
+            Isolation::Private(signals) => Some(signals),
             _ => None,
         }
     }
@@ -69,7 +59,7 @@ impl Isolation {
     /// `None`: the host cannot tell when the process learns something.
     pub(super) fn heard(self) -> Option<Heard> {
         match self {
-            Isolation::Alone(signals) | Isolation::Threads(signals) | Isolation::Vfork(signals) => {
+            Isolation::Private(signals) | Isolation::Vfork(signals) => {
                 Some(Heard::Signals(signals))
             }
             Isolation::SharedHere(news) => Some(Heard::News(news)),

@@ -19,7 +19,7 @@ impl FdTable {
         command: Command,
     ) -> Result<Answer, Ask> {
         if self.stable().is_some_and(|open| !open.contains(&fd))
-            && !matches!(command, Command::Dup { .. } | Command::Truncate(_))
+            && !matches!(command, Command::Dup { .. })
         {
             return Ok(Answer::Value(-i64::from(libc::EBADF)));
         }
@@ -27,13 +27,10 @@ impl FdTable {
         let is_own = self.limit > 0 || self.file(fd).is_some();
         let answer = match command {
             Command::GetCloexec | Command::IsTerminal if !is_own => None,
-            Command::Close => self.close(shared, caller, fd).map(|()| Answer::Value(0)),
+            Command::Close => self.close(shared, fd).map(|()| Answer::Value(0)),
             Command::Dup { target, cloexec } => self
                 .duplicate(shared, fd, target, cloexec)
                 .map(|new| Answer::Value(new.into())),
-            Command::Truncate(length) => self
-                .truncate(shared, caller, fd, length)
-                .map(|()| Answer::Value(0)),
             Command::GetCloexec => self
                 .descriptors
                 .get(&fd)
@@ -48,15 +45,10 @@ impl FdTable {
             {
                 Some(Answer::Value(-i64::from(libc::ENOTTY)))
             }
-            _ if self.is_delegated_as(fd, Opened::Generated) => {
-                self.preview_unread(caller, fd, command)
-            }
             Command::IsTerminal if (0..=2).contains(&fd) => {
                 return self.probe(caller, Probe::Terminal(fd), u64::MAX);
             }
-            _ if self.is_delegated_as(fd, Opened::File) => self
-                .about_file(shared, fd, command)
-                .or_else(|| self.preview_directory(caller, fd, command)),
+            _ if self.is_delegated_as(fd, Opened::File) => self.about_file(shared, fd, command),
             Command::GetFlags if (0..=2).contains(&fd) && is_own => {
                 return self.probe(caller, Probe::Flags(fd), u64::MAX);
             }
@@ -76,10 +68,6 @@ impl FdTable {
             _ if closes_all && self.stable().is_none() => ask.descriptors = true,
             Command::List(_) | Command::Seek { .. } if self.file(fd).is_none() => {
                 ask = self.miss(fd, 0)
-            }
-            // An empty file can be the host's alone.
-            Command::Truncate(0) if self.description(fd).is_some_and(|of| of.credit > 0) => {
-                ask = self.renewal(fd)
             }
             Command::Dup { .. }
                 if (self.open.is_none() || self.locks != Locks::None) && !self.is_changing() =>
@@ -107,10 +95,7 @@ impl FdTable {
         let inode = file.inode.and_then(|id| shared.dentries.inode(id));
         let value = match command {
             Command::Attrs(format) => {
-                let attrs = match file.credit {
-                    Some(_) => file.exclusive.as_mut()?.examine()?,
-                    None => inode?.attrs?,
-                };
+                let attrs = inode?.attrs?;
                 return Some(Answer::Output(0, attrs.encode(format)));
             }
             Command::List(room) => {
@@ -127,10 +112,9 @@ impl FdTable {
             }
             Command::Seek { offset, whence } => {
                 let (kind, current) = (inode.map(|inode| &inode.kind), file.offset?);
-                let size = match (kind, file.content(description)) {
-                    (_, Some(written)) => Some(written.len() as u64),
-                    (Some(Kind::File { size, .. }), _) if file.credit.is_none() => Some(*size),
-                    (Some(Kind::Directory(_)), _) if (offset, whence) != (0, libc::SEEK_SET) => {
+                let size = match kind {
+                    Some(Kind::File { size, .. }) => Some(*size),
+                    Some(Kind::Directory(_)) if (offset, whence) != (0, libc::SEEK_SET) => {
                         return None;
                     }
                     _ => None,

@@ -1,20 +1,16 @@
 //! dup(2) and close(2). The host makes them where they cannot fail.
 
+use super::Shared;
 use super::fd_table::FdTable;
-use super::{Caller, Shared};
 use crate::call::Target;
-use crate::messages::{DeputyCall, Locks, Opened};
+use crate::messages::{DeputyCall, Locks};
 
 impl DeputyCall {
     fn names(&self, named: i32) -> bool {
         use DeputyCall::*;
         match *self {
             Dup { from, fd, .. } | Replace { from, fd, .. } => [from, fd].contains(&named),
-            Open { fd, .. }
-            | Close(fd)
-            | Seek { fd, .. }
-            | SetCloexec { fd, .. }
-            | Write { fd, .. } => fd == named,
+            Open { fd, .. } | Close(fd) | Seek { fd, .. } | SetCloexec { fd, .. } => fd == named,
             Ignore { .. } | Name { .. } => false,
         }
     }
@@ -90,33 +86,10 @@ impl FdTable {
         self.open.as_mut().map(|open| open.insert(fd));
     }
 
-    /// Whether the close of `fd` may be deferred although others can notice it.
-    fn may_close_late(&mut self, shared: &Shared, caller: &Caller, fd: i32) -> bool {
-        // The first close of a written file is made at home: it tells a process whose writes fail.
-        let is_written = self.has_closed_output
-            && self.is_delegated_as(fd, Opened::File)
-            && self.file(fd).is_some_and(|file| file.credit.is_some());
-        let is_due = self.description(fd).is_some_and(|of| {
-            let is_output = is_written && of.is_private && of.fds == [fd];
-            of.is_pipe && caller.isolation.if_alone().is_some()
-                || is_output && caller.isolation.if_private().is_some()
-        });
-        // Home could not undo it.
-        is_due && caller.may_write && shared.options.may_expose
-    }
-
-    /// Closes a descriptor, unless that may fail.
-    pub(super) fn close(&mut self, shared: &mut Shared, caller: &Caller, fd: i32) -> Option<()> {
-        let (is_pipe, is_flushed) = self.description(fd).map(|of| (of.is_pipe, of.is_flushed))?;
-        let cannot_fail = is_pipe || is_flushed || self.file(fd).is_some();
-        if !(self.is_private_input(fd) || cannot_fail && self.is_redundant(shared, fd)) {
-            if !self.may_close_late(shared, caller, fd) {
-                return None;
-            }
-            self.return_file(shared, self.key(fd)?);
-            self.deferred.add_to_deputy();
-            shared.log.hurry(self.pid);
-        }
+    /// Closes a descriptor, unless that may fail, or others can notice it.
+    pub(super) fn close(&mut self, shared: &mut Shared, fd: i32) -> Option<()> {
+        let cannot_fail = self.description(fd)?.is_flushed || self.file(fd).is_some();
+        (self.is_private_input(fd) || cannot_fail && self.is_redundant(shared, fd)).then_some(())?;
         let is_unused = self.is_at_home(fd) && self.file(fd).is_some_and(|file| !file.is_used);
         self.unused_opens = self.unused_opens.saturating_add(is_unused.into());
         if self.remove(shared, fd) {
@@ -136,7 +109,6 @@ impl FdTable {
         {
             is_at_home = matches!(self.pending.remove(last), DeputyCall::Replace { .. });
         }
-        self.stream.take_if(|stream| stream.fd == fd);
         self.sample.take_if(|_| fd <= libc::STDERR_FILENO);
         self.detach(shared, fd);
         self.open.as_mut().map(|open| open.remove(&fd));

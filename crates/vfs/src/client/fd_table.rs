@@ -12,11 +12,9 @@ use super::fences::Deferred;
 use super::forwarded::InFlight;
 use super::log::Log;
 use super::observations::Observer;
-use super::previews::Previewed;
 use super::readahead::Readahead;
 use super::sample::Sample;
-use super::writes::{Credit, Stream};
-use super::written::Exclusive;
+use super::writes::Credit;
 use super::{Shared, TableId};
 use crate::messages::{
     Ask, AskFile, DATA_MAX, DelegationId, DeputyCall, Descriptors, Locks, Op, Opened, View, Writers,
@@ -39,17 +37,10 @@ pub(super) struct Description {
     pub(super) is_private: bool,
     /// It reads a regular file or a directory.
     pub(super) is_input: bool,
-    /// It is an end of a pipe that the process or its parent has made.
-    pub(super) is_pipe: bool,
     /// It is the only descriptor in any process by which its pipe can be written.
     pub(super) is_only_writer: bool,
-    /// It reads a [generated](Opened::Generated) file.
-    pub(super) is_generated: bool,
     /// It writes `/dev/null`.
     pub(super) is_null: bool,
-    /// It has had the credit of a [`Stream`].
-    pub(super) has_streamed: bool,
-    pub(super) is_epoll: bool,
     pub(super) is_no_terminal: bool,
     /// Its last use at home was the close of a duplicate, so another close has nothing to flush.
     pub(super) is_flushed: bool,
@@ -57,10 +48,6 @@ pub(super) struct Description {
     pub(super) misses: u32,
     /// The write credit that it had last.
     pub(super) credit: u64,
-    /// What has been written to it since it was empty.
-    pub(super) written: Option<Vec<u8>>,
-    /// While the host holds this delegation, it is not ready for reading.
-    pub(super) idle: Option<DelegationId>,
 }
 
 impl Description {
@@ -86,20 +73,11 @@ pub(super) struct OpenFile {
     /// `None`: the deputy has not opened it.
     pub(super) offset_at_home: Option<u64>,
     pub(super) credit: Option<Credit>,
-    pub(super) exclusive: Option<Exclusive>,
-    pub(super) preview: Option<Previewed>,
     /// It has served for more than to be closed.
     pub(super) is_used: bool,
     /// Home has been told that the process maps it.
     pub(super) is_mapped: bool,
     pub(super) readahead: Readahead,
-}
-
-impl OpenFile {
-    /// Returns all its content, if it is [`Exclusive`].
-    pub(super) fn content<'a>(&self, description: &'a Description) -> Option<&'a Vec<u8>> {
-        self.exclusive.as_ref().and(description.written.as_ref())
-    }
 }
 
 pub(super) struct Descriptor {
@@ -129,15 +107,12 @@ pub(super) struct FdTable {
     pub(super) descriptions: HashMap<Key, Description>,
     pub(super) files: BTreeMap<Key, OpenFile>,
     last_key: Key,
-    pub(super) stream: Option<Stream>,
     pub(super) sample: Option<Sample>,
     /// So many of the next replies are to bring a new one.
     pub(super) sample_renewals: u8,
     pub(super) deferred: Deferred,
     /// It has had shared memory.
     pub(super) hears_guests: bool,
-    /// Home has closed a file that it has written, without an error.
-    pub(super) has_closed_output: bool,
     /// Number of the replies that it can know of.
     pub(super) replies: u64,
     /// Calls for the deputy that are not logged yet.
@@ -167,10 +142,6 @@ impl FdTable {
         (self.seen, self.limit, self.locks) = (parent.seen, parent.limit, Locks::None);
         (self.view, self.open) = (parent.view.clone(), parent.open.clone());
         self.program = parent.program;
-        let pipes = parent.descriptions.values().filter(|of| of.is_pipe);
-        for fd in pipes.flat_map(|pipe| &pipe.fds) {
-            self.meet(*fd).is_pipe = true;
-        }
     }
 
     pub(super) fn set_descriptors(&mut self, descriptors: Option<Descriptors>) {
@@ -224,14 +195,10 @@ impl FdTable {
         };
         let fds = &mut self.descriptions.entry(key).or_default().fds;
         fds.retain(|other| *other != fd);
-        if fds.is_empty()
-            && let Some(last) = self.descriptions.remove(&key)
-        {
+        if fds.is_empty() {
+            self.descriptions.remove(&key);
             let inode = self.files.remove(&key).and_then(|file| file.inode);
-            inode
-                .into_iter()
-                .chain(last.idle)
-                .for_each(|id| shared.release(id));
+            inode.into_iter().for_each(|id| shared.release(id));
         }
     }
 
@@ -303,12 +270,11 @@ impl FdTable {
     }
 
     /// Counts a call that is forwarded because `fd` is remote. Asks for its delegation ever more rarely, and at once if
-    /// the call transfers many `bytes` or may fix a generated text.
+    /// the call transfers many `bytes`.
     pub(super) fn miss(&mut self, fd: i32, bytes: u64) -> Ask {
         let of = self.meet(fd);
         of.misses = of.misses.wrapping_add(1);
-        let is_early = bytes >= DATA_MAX || of.is_generated;
-        let is_due = (of.misses >= 2 || is_early) && of.misses.is_power_of_two();
+        let is_due = (of.misses >= 2 || bytes >= DATA_MAX) && of.misses.is_power_of_two();
         Ask {
             file: is_due.then(|| self.ask_for(fd)),
             ..Ask::default()
@@ -356,10 +322,6 @@ impl FdTable {
             }
         }
         self.is_behind |= !self.pending.is_empty();
-        self.log_pending(log);
-    }
-
-    fn log_pending(&mut self, log: &mut Log) {
         let pid = self.pid;
         for call in self.pending.drain(..) {
             log.push(Op::Deputy { pid, call });
@@ -380,35 +342,21 @@ impl FdTable {
 
     /// Returns the rights over a description to home, if it is delegated.
     pub(super) fn return_file(&mut self, shared: &mut Shared, key: Key) {
-        if self.files.contains_key(&key) {
-            // The deputy's open has to precede the `Forget` of its file.
-            self.log_changes(&mut shared.log);
-            self.touch(shared);
-        }
-        let Some(description) = self.descriptions.get_mut(&key) else {
+        if !self.files.contains_key(&key) {
             return;
-        };
+        }
+        // The deputy's open has to precede the `Forget` of its file.
+        self.log_changes(&mut shared.log);
+        self.touch(shared);
         let file = self.files.remove(&key).unwrap_or_default();
         if let Some(Credit { fd, .. }) = file.credit {
             shared.log.push(Op::ReturnCredit { pid: self.pid, fd });
         }
-        file.inode
-            .into_iter()
-            .chain(description.idle.take())
-            .for_each(|id| shared.release(id));
+        file.inode.into_iter().for_each(|id| shared.release(id));
     }
 
-    /// Whether the deputy has calls to make that matter even if the process ends now.
-    pub(super) fn has_legacy(&self) -> bool {
-        self.deferred.is_deputy_behind()
-    }
-
-    /// Drops the table. Only its writes still matter.
     pub(super) fn end(mut self, shared: &mut Shared) {
         shared.dirty.remove(&self.id);
-        self.pending
-            .retain(|call| matches!(call, DeputyCall::Write { .. }));
-        self.log_pending(&mut shared.log);
         self.detach_all(shared);
         shared.log.forget_process(self.pid);
     }

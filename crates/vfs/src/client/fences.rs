@@ -6,34 +6,12 @@
 use super::fd_table::FdTable;
 use super::{Caller, Client, Isolation, Shared, TableId};
 
-/// Counts a process's deferred calls that others can notice at once: writes to pipes and terminals, and closes.
+/// Counts a process's logged writes to pipes, which others can notice at once.
 #[derive(Default)]
 pub(super) struct Deferred {
-    count: u64,
-    /// The number of the last one that its deputy has to make, and of the last one that a reply has followed.
-    last_by_deputy: u64,
+    pub(super) count: u64,
+    /// The number of the last one that a reply has followed.
     confirmed: u64,
-}
-
-impl Deferred {
-    pub(super) fn add_to_log(&mut self) {
-        self.count += 1;
-    }
-
-    pub(super) fn add_to_deputy(&mut self) {
-        self.count += 1;
-        self.last_by_deputy = self.count;
-    }
-
-    /// Whether home may not have made them all, or its recalls for them may not be here.
-    pub(super) fn is_unconfirmed(&self) -> bool {
-        self.confirmed < self.count
-    }
-
-    /// Whether a write in the log could overtake one of them.
-    pub(super) fn is_deputy_behind(&self) -> bool {
-        self.confirmed < self.last_by_deputy
-    }
 }
 
 /// The entries of the log that a request follows.
@@ -112,7 +90,6 @@ impl Client {
     pub fn end_transient(&mut self, table: TableId) {
         self.shared.replies += 1;
         if let Some(table) = self.tables.get_mut(&table) {
-            table.stream = None;
             table.replies += 1;
         }
     }
@@ -124,14 +101,9 @@ impl Client {
         }
     }
 
-    /// Whether the deputy of a process has to catch up before anybody learns of its end.
-    pub fn has_legacy(&self, table: TableId) -> bool {
-        self.tables.get(&table).is_some_and(FdTable::has_legacy)
-    }
-
-    /// Whether a process has deferred a write to a pipe or a terminal, or a close, that no reply has followed.
+    /// Whether a process has logged a write to a pipe that no reply has followed.
     pub fn has_unconfirmed(&self, table: TableId) -> bool {
         let table = self.tables.get(&table);
-        table.is_some_and(|table| table.deferred.is_unconfirmed())
+        table.is_some_and(|table| table.deferred.confirmed < table.deferred.count)
     }
 }

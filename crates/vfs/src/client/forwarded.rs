@@ -7,11 +7,10 @@ use syscalls::effects::Effect;
 
 use super::fd_table::{FdTable, OpenFile};
 use super::sample::Meanwhile;
-use super::writes::{Credit, Stream};
-use super::written::{Exclusive, Refresh};
-use super::{Caller, Client, Shared, TableId};
+use super::writes::Credit;
+use super::{Caller, Client, Shared};
 use crate::call::{Call, Command};
-use crate::messages::{self, Ask, Granted, Locks, Opened, Preview, Probe};
+use crate::messages::{self, Ask, Granted, Locks, Opened, Probe};
 
 /// Most descriptors of overlapping calls that are told apart.
 const NAMED_MAX: usize = 16;
@@ -40,10 +39,7 @@ pub(super) struct InFlight {
     affected: Vec<i32>,
     /// What it is, if its result says something about descriptors.
     call: Option<Call>,
-    refreshed: Vec<Refresh>,
     pub(super) meanwhile: Meanwhile,
-    /// The ends of the pipe that it has made.
-    pipe: Option<[i32; 2]>,
     pub(super) overlaps: Overlaps,
 }
 
@@ -117,11 +113,7 @@ impl FdTable {
             (_, Some(result), _) if RESTARTS.contains(&result) => {}
             (Effect::Closes, Some(result), _) => {
                 for &fd in &call.named {
-                    let of = self.meet(fd);
-                    of.is_flushed = result == 0 && !call.overlaps.has(fd);
-                    if of.credit > 0 && of.fds == [fd] {
-                        self.has_closed_output = result == 0;
-                    }
+                    self.meet(fd).is_flushed = result == 0 && !call.overlaps.has(fd);
                     self.detach(shared, fd);
                     self.open.as_mut().map(|open| open.remove(&fd));
                 }
@@ -142,13 +134,6 @@ impl FdTable {
             }
             (Effect::Opens | Effect::Makes, Some(_), None) => {}
             (Effect::MakesSome, Some(result), _) if result == -i64::from(libc::EAGAIN) => {}
-            (Effect::MakesSome, Some(0), _)
-                if let Some(ends) = call.pipe
-                    && !call.overlaps.descriptors =>
-            {
-                ends.into_iter()
-                    .for_each(|fd| self.add(shared, fd).is_pipe = true);
-            }
             (effect, ..) if effect.changes_descriptors() => {
                 // What was known of a number may be of a descriptor that is gone.
                 match effect {
@@ -179,16 +164,11 @@ impl FdTable {
 
     /// Records what a `result` shows of a description for all its life.
     fn learn(&mut self, call: &InFlight, result: i64) {
-        match call.call {
-            Some(Call::Watch { epoll, .. }) if result == 0 && !call.overlaps.has(epoll) => {
-                self.meet(epoll).is_epoll = true
-            }
-            Some(Call::Descriptor(fd, Command::IsTerminal))
-                if result == -i64::from(libc::ENOTTY) && !call.overlaps.has(fd) =>
-            {
-                self.meet(fd).is_no_terminal = true;
-            }
-            _ => {}
+        if let Some(Call::Descriptor(fd, Command::IsTerminal)) = call.call
+            && result == -i64::from(libc::ENOTTY)
+            && !call.overlaps.has(fd)
+        {
+            self.meet(fd).is_no_terminal = true;
         }
     }
 
@@ -208,32 +188,18 @@ impl FdTable {
     /// Accepts the delegation of an open file. Its file may have been recalled meanwhile.
     fn accept(
         &mut self,
-        shared: &mut Shared,
-        caller: &Caller,
+        shared: &Shared,
         (fd, cloexec): (i32, Option<bool>),
         granted: messages::OpenFile,
     ) -> Option<()> {
         (granted.credit == 0 || self.ids().is_ok()).then_some(())?;
-        if granted.kind == Opened::Stream {
-            self.stream = Some(Stream::new(fd, granted.credit, caller));
-            self.meet(fd).has_streamed = true;
-            return Some(());
-        }
         let inode = granted
             .inode
             .filter(|id| shared.dentries.get(*id).is_some());
         let credit = (granted.credit > 0).then(|| Credit::new(fd, &granted));
         self.file(fd).is_none().then_some(())?;
-        let held = inode.and_then(|id| shared.dentries.inode(id));
-        let preview = granted.preview.map(|of| self.previewed(caller, of));
         let description = self.meet(fd);
         match granted.kind {
-            Opened::Generated => {
-                (description.is_generated, description.is_input) = (true, true);
-                if preview.is_none() {
-                    return Some(());
-                }
-            }
             Opened::Null => {
                 description.is_null = true;
                 return Some(());
@@ -241,24 +207,7 @@ impl FdTable {
             // Its reader has ended, or it has been duplicated meanwhile.
             Opened::Pipe if inode.is_none() || description.fds != [fd] => return None,
             Opened::Pipe => description.is_only_writer = true,
-            _ => {}
-        }
-        if granted.kind == Opened::Idle {
-            std::mem::replace(&mut description.idle, inode)
-                .into_iter()
-                .for_each(|id| shared.release(id));
-            return Some(());
-        }
-        let exclusive = credit
-            .as_ref()
-            .and(held)
-            .filter(|_| granted.kind == Opened::File)
-            .map(|inode| Exclusive::new(inode.attrs));
-        if exclusive.is_some() {
-            description.written = Some(Vec::new());
-        }
-        if granted.kind == Opened::File {
-            description.credit = granted.credit;
+            Opened::File => description.credit = granted.credit,
         }
         // Without its offset a file that is read and written goes on missing.
         let is_served = granted.offset.is_some() || granted.flags & libc::O_ACCMODE != libc::O_RDWR;
@@ -272,8 +221,6 @@ impl FdTable {
             offset: granted.offset,
             offset_at_home: Some(granted.offset.unwrap_or(0)),
             credit,
-            exclusive,
-            preview,
             ..OpenFile::default()
         };
         self.install(fd, file, cloexec);
@@ -319,7 +266,6 @@ impl Client {
             table.return_files(shared, |_| true);
             for of in table.descriptions.values_mut() {
                 (of.is_private, of.is_only_writer) = (false, false);
-                of.idle.take().into_iter().for_each(|id| shared.release(id));
             }
         } else if effect.changes_view() {
             table.return_files(shared, |file| file.credit.is_some());
@@ -352,23 +298,12 @@ impl Client {
             named,
             affected,
             call: call
-                .filter(|call| matches!(call, Call::Descriptor(..) | Call::Watch { .. }))
+                .filter(|call| matches!(call, Call::Descriptor(..)))
                 .cloned(),
-            refreshed: table.begin_refresh(ask),
             meanwhile: Meanwhile::after(table.replies),
-            pipe: None,
             overlaps,
         });
         Ticket(ticket)
-    }
-
-    /// Records the descriptors that such a call has written, which was pipe(2).
-    pub fn made_pipe(&mut self, table: TableId, ticket: Ticket, ends: [i32; 2]) {
-        if let Some(table) = self.tables.get_mut(&table)
-            && let Some(call) = table.in_flight.iter_mut().find(|of| of.ticket == ticket.0)
-        {
-            call.pipe = Some(ends);
-        }
     }
 
     /// Ends such a call. `reply`: what it has asked for and been granted, and whether that is from its last request.
@@ -406,18 +341,14 @@ impl Client {
                             || !matches!(answer.probe, Probe::Terminal(_) | Probe::Flags(_))
                     });
                     table.set_sample(caller, granted.sample);
-                } else if let Some(file) = &mut granted.file {
-                    // Another reply may have told of a later state.
-                    file.preview.take_if(|of| !matches!(of, Preview::Text(_)));
                 }
-                table.end_refresh(&call.refreshed, &granted.attrs);
                 table.set_descriptors(granted.descriptors.filter(|_| !call.overlaps.descriptors));
                 if let (Some(asked), Some(file)) = (ask.file, granted.file)
                     && let Some(fd) = asked.fd.or_else(|| i32::try_from(result?).ok())
                     && !call.overlaps.has(fd)
                     // The descriptor may have been shared between the question and the call.
                     && table.description(fd).is_some_and(|of| of.is_as_asked(&asked))
-                    && table.accept(shared, caller, (fd, asked.cloexec), file).is_some()
+                    && table.accept(shared, (fd, asked.cloexec), file).is_some()
                 {
                     unused = None;
                 }

@@ -48,8 +48,7 @@ impl Log {
                 self.last_write = self.last;
                 self.know_all(pid);
             }
-            Op::Truncate { pid, .. }
-            | Op::ReturnCredit { pid, .. }
+            Op::ReturnCredit { pid, .. }
             | Op::Map { pid, .. }
             | Op::Unmap { pid, .. }
             | Op::Deputy { pid, .. }

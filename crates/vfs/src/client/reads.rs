@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::fd_table::FdTable;
 use super::{Answer, Caller, Client, Missing, Shared, Source};
-use crate::messages::{Ask, DATA_MAX, DelegationId, KEPT_MAX, Kind, Op, Opened};
+use crate::messages::{Ask, DATA_MAX, DelegationId, KEPT_MAX, Kind, Op};
 
 /// Content is requested in multiples of these: for a read by itself, and ahead of a sequential reader.
 const BLOCK: u64 = 16 << 10;
@@ -53,14 +53,8 @@ impl FdTable {
         };
         self.touch(shared);
         self.try_read(shared, caller, fd, offset, bytes)
-            .or_else(|| {
-                offset
-                    .is_none()
-                    .then(|| self.preview_text(caller, fd, bytes))?
-            })
             .ok_or_else(|| match has_credit {
                 true => self.renewal(fd),
-                false if self.is_delegated_as(fd, Opened::Generated) => self.miss(fd, bytes),
                 false => Ask::default(),
             })
     }
@@ -73,17 +67,11 @@ impl FdTable {
         offset: Option<u64>,
         bytes: u64,
     ) -> Option<Answer> {
-        let (pid, (file, description)) = (self.pid, self.use_file(fd)?);
+        let (pid, (file, _)) = (self.pid, self.use_file(fd)?);
         let (id, start) = (file.inode?, offset.or(file.offset)?);
         let part = |size: u64| start..(start + bytes).min(size).max(start);
         let mode = file.flags & libc::O_ACCMODE;
         let (pieces, range) = match (mode, &shared.dentries.inode(id)?.kind) {
-            (libc::O_RDWR, _) => {
-                let written = file.content(description)?;
-                let range = part(written.len() as u64);
-                let data = written.get(range.start as usize..range.end as usize);
-                (vec![data.unwrap_or_default().to_vec().into()], range)
-            }
             (libc::O_RDONLY, Kind::File { size, .. }) if start >= *size => {
                 (Vec::new(), start..start)
             }

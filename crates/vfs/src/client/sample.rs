@@ -41,10 +41,6 @@ impl Moment {
                 && now.time < self.time + term + rtt
         })
     }
-
-    pub(super) fn is_recent(self, now: Option<Moment>, rtt: Duration) -> bool {
-        self.is_within(SHORT_TERM, now, rtt)
-    }
 }
 
 /// The replies that a process has got while one of its calls was at home, including that call's own.

@@ -7,17 +7,14 @@
 //! * A deputy has the guest's descriptors and offsets, and its writes, whenever it executes a call.
 //! * Home keeps no file open in the end.
 //!
-//! `network.rs` has a network file system, `scratch.rs` truncation, polls and moves, and `neighbours.rs` pipes, closes and two
-//! processes on one host.
+//! `network.rs` has a network file system, and `neighbours.rs` pipes and two processes on one host.
 #![allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 
 mod disk;
 mod neighbours;
 mod network;
-mod scratch;
 mod world;
 
-use scratch::Neglect;
 use world::{Fault, World};
 
 const STEPS: usize = 1500;
@@ -61,40 +58,13 @@ fn changes_by_other_machines_show_within_the_term_or_when_told() {
 }
 
 #[test]
-fn truncations_and_polls_hold_across_moves_and_lost_hosts() {
-    let run =
-        |seed| scratch::run(seed, 3000, None).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
-    let (polls, truncations) = (0..100).map(run).fold((0, 0), |sum, hits| {
-        (sum.0 + hits.polls, sum.1 + hits.truncations)
-    });
-    assert!(
-        polls > 5000 && truncations > 5000,
-        "hosts answered {polls} polls and {truncations} truncations"
-    );
-    for neglect in [
-        Neglect::Truncation,
-        Neglect::RecallOfPipe,
-        Neglect::LogBeforeMove,
-    ] {
-        assert!(
-            (0..100).any(|seed| scratch::run(seed, 3000, Some(neglect)).is_err()),
-            "{neglect:?} is not found"
-        );
-    }
-}
-
-#[test]
 fn a_request_follows_all_that_its_process_knows_of() {
     use neighbours::Neglect;
     let run =
         |seed| neighbours::run(seed, 4000, None).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
     let all = Vec::from_iter((0..100).map(run));
     let sum = |count: fn(&neighbours::Hits) -> usize| all.iter().map(count).sum::<usize>();
-    let sums = [
-        sum(|of| of.pipe_writes),
-        sum(|of| of.closes),
-        sum(|of| of.overtaken),
-    ];
+    let sums = [sum(|of| of.pipe_writes), sum(|of| of.overtaken)];
     assert!(sums.iter().all(|sum| *sum > 500), "{sums:?}");
     for neglect in [Neglect::SharedMemory, Neglect::RecallOfPipe, Neglect::Room] {
         assert!(

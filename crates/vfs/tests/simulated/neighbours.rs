@@ -3,7 +3,7 @@
 //!
 //! Checked:
 //!
-//! * Whenever home executes a request, it has made every write and close that the process could know of.
+//! * Whenever home executes a request, it has made every write that the process could know of.
 //! * A logged write never finds its pipe full, and none is deferred after the process has learned that the reader has ended.
 
 use std::collections::VecDeque;
@@ -14,7 +14,7 @@ use syscalls::effects::Effect;
 use vfs::Server;
 use vfs::call::{Call, Command};
 use vfs::client::{Answer, Caller, Fence, Forwarded, Isolation, Scope, SignalCount, Ticket};
-use vfs::messages::{Ask, DeputyCall, Granted, Inode, Kind, Op, OpenFile, Opened, View};
+use vfs::messages::{Ask, Granted, Inode, Kind, Op, OpenFile, Opened, View};
 
 use super::disk::Disk;
 use super::world::{Host, host};
@@ -35,7 +35,6 @@ pub(crate) enum Neglect {
 #[derive(Debug, Default)]
 pub(crate) struct Hits {
     pub(crate) pipe_writes: usize,
-    pub(crate) closes: usize,
     pub(crate) overtaken: usize,
 }
 
@@ -53,11 +52,10 @@ struct Process {
     /// One for each thread.
     requests: [Option<Request>; 2],
     has_file: bool,
-    /// For each process, how many of its writes and closes this one knows to have returned.
+    /// For each process, how many of its writes this one knows to have returned.
     known: [usize; 2],
-    /// How many of its own home has made, and how many closes wait for its deputy.
+    /// How many of its own home has made.
     made: usize,
-    queued: usize,
     /// Bytes in its pipe; `None`: the reader has ended.
     unread: Option<u64>,
     knows_of_end: bool,
@@ -103,10 +101,6 @@ impl Simulation {
                     }
                 }
             }
-            Op::Deputy {
-                pid,
-                call: DeputyCall::Close(_),
-            } => self.processes[pid as usize].queued += 1,
             Op::Forget(id) => self.server.forget(0, id),
             _ => {}
         }
@@ -121,11 +115,8 @@ impl Simulation {
             (answer, _) => answer.map(drop),
         };
         let Err(mut ask) = answer else {
-            let closes = matches!(call, Call::Descriptor(..));
-            self.hits.closes += usize::from(closes);
             self.hits.pipe_writes += usize::from(call == write(PIPE));
-            (process.known[at], process.has_file) =
-                (process.known[at] + 1, process.has_file && !closes);
+            process.known[at] += 1;
             return match call == write(PIPE) && process.knows_of_end {
                 true => Err("a write succeeds after the end of the reader".into()),
                 false => Ok(()),
@@ -167,8 +158,8 @@ impl Simulation {
         };
         if asked.fd == Some(PIPE) {
             asked.writers?;
-            let idle = Inode {
-                kind: Kind::Idle { is_epoll: false },
+            let pipe = Inode {
+                kind: Kind::Pipe,
                 is_executable: false,
                 is_open: false,
                 is_private: false,
@@ -181,7 +172,7 @@ impl Simulation {
             } else {
                 room
             };
-            (file.kind, file.inode) = (Opened::Pipe, self.server.grant_open(0, |_, _| Some(idle)));
+            (file.kind, file.inode) = (Opened::Pipe, self.server.grant_open(0, |_, _| Some(pipe)));
             process.watches.extend(file.inode);
         }
         Some(file).filter(|file| file.credit > 0)
@@ -194,7 +185,6 @@ impl Simulation {
         let Some(request) = process.requests[thread].take_if(is_due) else {
             return Ok(());
         };
-        process.made += std::mem::take(&mut process.queued);
         if (0..2).any(|of| self.processes[of].made < request.known[of]) {
             return Err(format!(
                 "{:?} overtakes what its process knows of",
@@ -269,7 +259,7 @@ pub(crate) fn run(seed: u64, steps: u32, neglect: Option<Neglect>) -> Result<Hit
     let (mut random, mut host) = (Xoshiro256PlusPlus::seed_from_u64(seed), host());
     let processes = [0, 1].map(|pid| {
         let mut caller = Caller {
-            isolation: Isolation::Threads(SignalCount(0)),
+            isolation: Isolation::Private(SignalCount(0)),
             ..host.caller
         };
         let granted = Granted {
@@ -286,7 +276,6 @@ pub(crate) fn run(seed: u64, steps: u32, neglect: Option<Neglect>) -> Result<Hit
             has_file: false,
             known: [0; 2],
             made: 0,
-            queued: 0,
             unread: Some(0),
             knows_of_end: false,
             watches: Vec::new(),

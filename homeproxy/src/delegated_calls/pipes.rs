@@ -1,4 +1,4 @@
-//! Write credit for pipes and terminals, and the writes that the home proxy makes under it.
+//! Write credit for pipes that only one guest can write, and the writes that the home proxy makes under it.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -8,14 +8,12 @@ use std::time::{Duration, Instant};
 
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::poll::{PollFd, PollFlags, poll};
-use vfs::messages::{AskFile, OpenFile, Opened, Writers};
+use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
+use vfs::messages::{OpenFile, Opened, Writers};
 
-use crate::delegations::idle::Readiness;
 use crate::job::Job;
 use crate::process::deputy::Deputy;
 
-/// Most credit for writes that the deputy makes: that fits into the buffers of a connection.
-const STREAM_CREDIT_MAX: usize = 16 << 10;
 /// Most credit for writes in the log, and the size up to which a full pipe grows. The kernel sets root no limit.
 pub(super) const PIPE_BYTES_MAX: i32 = 1 << 20;
 /// Time that a reader needs to wake up and empty a pipe.
@@ -29,38 +27,25 @@ pub(super) fn grant(
     deputy: &Deputy,
     (fd, theirs): (i32, &File),
     file: OpenFile,
-    asked: AskFile,
+    writers: Writers,
 ) -> Option<OpenFile> {
-    let credit = |room: io::Result<usize>, most: usize| {
-        let room = room.ok().filter(|room| *room > 0)?;
-        Some(room.min(most) as u64)
-    };
-    let is_only_writer = |writers| match writers {
-        Writers::OnlyThis => true,
-        Writers::Unknown => job.delegations.inherited.is_private(deputy.pid, fd),
-    };
-    if job.setup.write_behind
-        && asked.writers.is_some()
-        && reopen(theirs).is_ok()
-        && asked.writers.is_some_and(is_only_writer)
-    {
-        let credit = credit(room_after_reader(theirs), PIPE_BYTES_MAX as usize)?;
-        let host = &deputy.host;
-        let readiness = Readiness::of_broken_pipe(theirs)?;
-        let id = job.delegations.grant(host, |server| {
-            server.grant_open(host.number, |files, id| files.examine_idle(id, readiness))
-        })?;
-        return Some(OpenFile {
-            inode: Some(id),
-            credit,
-            kind: Opened::Pipe,
-            ..file
-        });
-    }
-    asked.streams.then_some(())?;
+    reopen(theirs).ok()?;
+    (writers == Writers::OnlyThis || job.delegations.inherited.is_private(deputy.pid, fd))
+        .then_some(())?;
+    let room = room_after_reader(theirs).ok().filter(|room| *room > 0)?;
+    // Unlike a duplicate, this keeps no pipe open.
+    let broken = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).ok()?;
+    broken
+        .add(theirs, EpollEvent::new(EpollFlags::EPOLLERR, 0))
+        .ok()?;
+    let host = &deputy.host;
+    let id = job.delegations.grant(host, |server| {
+        server.grant_open(host.number, |files, id| files.examine_pipe(id, broken.0))
+    })?;
     Some(OpenFile {
-        credit: credit(sys::room::of(theirs), STREAM_CREDIT_MAX)?,
-        kind: Opened::Stream,
+        inode: Some(id),
+        credit: room.min(PIPE_BYTES_MAX as usize) as u64,
+        kind: Opened::Pipe,
         ..file
     })
 }
