@@ -5,5 +5,4 @@ mod barrier;
 pub(crate) mod log;
 mod pipes;
 pub(crate) mod replay;
-mod sample;
 mod view;

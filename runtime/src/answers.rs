@@ -49,7 +49,7 @@ pub(crate) fn answer(
     row: &Row,
     args: &[u64; 6],
 ) -> Result<i64, Miss> {
-    let Some((call, at)) = Call::decode(thread.tid, row, args, &thread.memory()) else {
+    let Some((call, at)) = Call::decode(row, args, &thread.memory()) else {
         return Err(Miss::default());
     };
     let files = &worker.supervisor.files;
@@ -262,11 +262,11 @@ fn with_ticket(
     worker: &mut Worker,
     thread: &Thread,
     (row, args): (&Row, &[u64; 6]),
-    (mut ask, call): (Ask, Option<&Call>),
+    (ask, call): (Ask, Option<&Call>),
     execute: impl FnOnce(&mut Worker) -> Verdict,
 ) -> Verdict {
     let files = &worker.supervisor.files;
-    let before = files.caller(thread);
+    let caller = files.caller(thread);
     let forwarded = Forwarded {
         effect: row.effect_of(args),
         named: row.affected(args),
@@ -274,20 +274,15 @@ fn with_ticket(
     };
     let ticket = files
         .delegations
-        .with(|client| client.begin(&before, forwarded, &mut ask));
+        .with(|client| client.begin(&caller, forwarded, &ask));
     worker.ask(ask);
     let verdict = execute(worker);
 
     let (result, granted) = (verdict.result(), worker.take_granted());
     let files = &worker.supervisor.files;
-    // A signal that came during the call may be newer than what home has granted.
-    let after = Caller {
-        now: files.delegations.now(),
-        ..before
-    };
     files
         .delegations
-        .end_call(|client| client.end(&after, ticket, result, granted));
+        .end_call(|client| client.end(&caller, ticket, result, granted));
     verdict
 }
 

@@ -14,7 +14,6 @@ use node::cache::{self, Store};
 use protocol::LaneError;
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use sys::thread::lock;
-use syscalls::GuestMemory;
 use vfs::Client;
 use vfs::call::{Call, Command};
 use vfs::client::{Answer, Backlog, Caller, Isolation, SignalCount, TableId};
@@ -119,32 +118,11 @@ impl Files {
         self.delegations.with(|client| client.inform(&caller, call));
     }
 
-    /// Defers telling home that `thread` takes the name at address `at`. That of the leader names the process, even as a zombie.
-    pub(crate) fn defer_name(&self, thread: &Thread, at: u64) -> bool {
-        let (caller, mut name) = (self.caller(thread), [0; 16]);
-        thread.tid != thread.process.pid
-            && caller.isolation.if_private().is_some()
-            && thread.memory().read(at, &mut name).is_ok()
-            && self
-                .delegations
-                .with(|client| client.name_thread(caller.table, thread.tid, name))
-    }
-
     /// Whether home may have yet to make a logged write of the process of `thread` to a pipe.
-    pub(crate) fn has_unconfirmed(&self, thread: &Thread) -> bool {
+    fn has_unconfirmed(&self, thread: &Thread) -> bool {
         let table = thread.process.files.table();
         self.delegations
             .with(|client| client.has_unconfirmed(table))
-    }
-
-    /// Waits until home has made the unconfirmed calls, and ends the rights that a reply would.
-    pub(crate) fn end_transient(&self, thread: &Thread) {
-        let table = thread.process.files.table();
-        match self.has_unconfirmed(thread) {
-            // The thread's next call reports a lost connection.
-            true => drop(lock(&thread.link).as_mut().map(CallLane::barrier)),
-            false => self.delegations.with(|client| client.end_transient(table)),
-        }
     }
 
     /// Records that the process of `thread` can learn from other guests without home, from now on.
@@ -167,11 +145,12 @@ impl Files {
                 self.delegations.with(Client::turn_off);
             }
         }
-        self.end_transient(thread);
+        if self.has_unconfirmed(thread) {
+            // The thread's next call reports a lost connection.
+            drop(lock(&thread.link).as_mut().map(CallLane::barrier));
+        }
         if self.has_unconfirmed(other) {
             self.catch_up_all();
-            let table = other.process.files.table();
-            self.delegations.with(|client| client.end_transient(table));
         }
     }
 

@@ -133,12 +133,6 @@ impl Predictor {
         self.sweep.note_listed(dir);
     }
 
-    /// Whether files with the extension of this `name` have been missed.
-    pub fn expects_type(&self, name: &[u8]) -> bool {
-        let file_type = tree::type_of(name, false).filter(|file_type| !file_type.is_empty());
-        file_type.is_some_and(|file_type| self.neighbours.of_types.contains_key(file_type))
-    }
-
     /// Whether [`take`](Self::take) may return a chunk.
     pub fn has_work(&self) -> bool {
         !self.plans.is_empty() || !self.likely.is_empty() || self.sweep.has_work()

@@ -9,8 +9,6 @@ pub const EXT: u64 = 0xef53;
 pub const TMPFS: u64 = 0x0102_1994;
 /// overlayfs.
 pub const OVERLAYFS: u64 = 0x794c_7630;
-/// procfs, sysfs, and both versions of cgroups.
-const GENERATED: [u64; 4] = [0x9fa0, 0x6265_6572, 0x0027_e0eb, 0x6367_7270];
 
 /// What a kind of file system tells of changes. Every cache decides by this whether metadata can stand for content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

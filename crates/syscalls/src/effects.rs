@@ -17,8 +17,6 @@ pub enum Needs {
     FdTable,
     /// Credentials and working directory.
     View,
-    /// A recent answer to the same call.
-    Sample,
 }
 
 /// What a call does to the descriptors of its process, and to the meaning of paths.
@@ -114,9 +112,9 @@ impl Row {
     pub fn may_inform(&self, args: &[u64; 6]) -> bool {
         let is_about_itself = match self.name {
             "fcntl" | "ioctl" => self.effect_of(args) == Effect::Inspects,
-            "close" | "rt_sigaction" | "uname" => true,
-            "wait4" => false,
-            _ => matches!(self.needs, Some(Needs::View | Needs::Sample)),
+            "close" | "rt_sigaction" | "uname" | "sysinfo" | "sched_getaffinity" => true,
+            "getrlimit" | "prlimit64" | "getrusage" | "times" => true,
+            _ => self.needs == Some(Needs::View),
         };
         !is_about_itself
     }

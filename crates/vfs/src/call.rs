@@ -6,7 +6,6 @@ use syscalls::effects::Needs;
 use syscalls::{GuestMemory, Row, USER_END};
 
 use crate::attrs::{self, Format};
-use crate::messages::Probe;
 use crate::path::PATH_MAX;
 
 /// The kernel's `O_LARGEFILE`, which glibc defines as 0.
@@ -34,16 +33,10 @@ pub enum Call {
     },
     /// Any other open(2), which home makes.
     OpenAtHome { flags: i32 },
-    /// mkdir(2), which is answered only if `path` exists.
-    MakeDirectory { base: i32, path: Vec<u8> },
     /// getcwd(2).
     Cwd { room: u64 },
     /// getuid(2), geteuid(2), getgid(2), getegid(2).
     Id(IdKind),
-    /// setresuid(2) or setresgid(2), with the new ids.
-    SetIds(IdKind, [u32; 3]),
-    /// A call that a sample answers, with the room for its output.
-    Probe(Probe, u64),
     /// read(2), pread(2).
     Read {
         fd: i32,
@@ -118,16 +111,10 @@ pub enum Target {
 }
 
 impl Call {
-    /// Returns the call of thread `tid`, and the address of its buffer.
-    pub fn decode(
-        tid: i32,
-        row: &Row,
-        args: &[u64; 6],
-        memory: &dyn GuestMemory,
-    ) -> Option<(Call, u64)> {
+    /// Returns the call, and the address of its buffer.
+    pub fn decode(row: &Row, args: &[u64; 6], memory: &dyn GuestMemory) -> Option<(Call, u64)> {
         let nr = i64::from(row.nr);
         let [fd, at, bytes, offset, ..] = *args;
-        let ids = [args[0], args[1], args[2]].map(|id| id as u32);
         let transfer = || {
             let has_offset = matches!(nr, libc::SYS_pread64 | libc::SYS_pwrite64);
             let is_usual = (1..=TRANSFER_MAX).contains(&bytes)
@@ -143,37 +130,11 @@ impl Call {
                 let at = if nr == libc::SYS_ioctl { args[2] } else { at };
                 Some((Call::Descriptor(fd as i32, command(nr, args)?), at))
             }
-            Needs::Sample => match (nr, *args) {
-                (libc::SYS_sysinfo, [at, ..]) => Some((Call::Probe(Probe::System, u64::MAX), at)),
-                (libc::SYS_getrusage, [who, at, ..]) if who as i32 == libc::RUSAGE_CHILDREN => {
-                    Some((Call::Probe(Probe::Children, u64::MAX), at))
-                }
-                (libc::SYS_wait4, [pid, at, options, ..])
-                    if pid as i32 > 0 && options as i32 == libc::WNOHANG =>
-                {
-                    Some((Call::Probe(Probe::Child(pid as i32), u64::MAX), at))
-                }
-                (libc::SYS_times, [at, ..]) => Some((Call::Probe(Probe::Times, u64::MAX), at)),
-                (libc::SYS_getrlimit, [resource, at, ..])
-                | (libc::SYS_prlimit64, [0, resource, 0, at @ (1..), ..]) => {
-                    Some((Call::Probe(Probe::Limit(resource as u32), u64::MAX), at))
-                }
-                (libc::SYS_sched_getaffinity, [of, room @ ..=0xffff, at, ..]) if room % 8 == 0 => {
-                    let tid = if of == 0 { tid } else { of as i32 };
-                    let probe = match room {
-                        8 => Probe::AffinityWord(tid),
-                        _ => Probe::Affinity(tid),
-                    };
-                    Some((Call::Probe(probe, room), at))
-                }
-                _ => None,
-            },
             Needs::View => Some(match nr {
                 libc::SYS_getcwd => (Call::Cwd { room: args[1] }, args[0]),
                 libc::SYS_getuid | libc::SYS_geteuid => (Call::Id(IdKind::User), 0),
                 libc::SYS_getgid | libc::SYS_getegid => (Call::Id(IdKind::Group), 0),
-                libc::SYS_setresgid => (Call::SetIds(IdKind::Group, ids), 0),
-                _ => (Call::SetIds(IdKind::User, ids), 0),
+                _ => return None,
             }),
         }
     }
@@ -220,7 +181,6 @@ fn lookup(nr: i64, args: &[u64; 6], memory: &dyn GuestMemory) -> Option<(Call, u
         | libc::SYS_lstat
         | libc::SYS_access
         | libc::SYS_readlink
-        | libc::SYS_mkdir
         | libc::SYS_execve => (AT_FDCWD, [args[0], args[1], args[2], 0]),
         _ => (args[0] as i32, [args[1], args[2], args[3], args[4]]),
     };
@@ -250,10 +210,6 @@ fn lookup(nr: i64, args: &[u64; 6], memory: &dyn GuestMemory) -> Option<(Call, u
                 AT_SYMLINK_NOFOLLOW,
             ),
         },
-        libc::SYS_mkdir | libc::SYS_mkdirat => {
-            let path = text(memory, path).filter(|path| !path.is_empty())?;
-            return Some((Call::MakeDirectory { base, path }, 0));
-        }
         libc::SYS_execve => (Query::Execute, 0, 0, 0),
         _ => return None,
     };

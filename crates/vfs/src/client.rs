@@ -14,7 +14,6 @@ mod observations;
 mod pending;
 mod readahead;
 mod reads;
-mod sample;
 mod validity;
 mod writes;
 
@@ -25,9 +24,7 @@ use std::time::Duration;
 use foldhash::{HashMap, HashSet};
 
 use crate::call::Call;
-use crate::messages::{
-    Ask, DATA_MAX, Delegation, DelegationId, DeputyCall, Digest, Granted, Op, Probe, Update, Want,
-};
+use crate::messages::{Ask, DATA_MAX, Delegation, DelegationId, Digest, Granted, Op, Update, Want};
 pub use blocks::Piece;
 pub use caller::{Caller, Isolation, NewsCount, SignalCount};
 use dentries::Dentries;
@@ -139,8 +136,7 @@ struct Shared {
     observations: observations::Numbers,
     /// Tables that have changed since the last tick.
     dirty: HashSet<TableId>,
-    /// Number of replies to all tables, and when the last one has [informed](validity) its process.
-    replies: u64,
+    /// When the last reply to any table has [informed](validity) its process.
     informed_at: Duration,
 }
 
@@ -176,7 +172,7 @@ impl Client {
         &mut self,
         caller: &Caller,
         pid: i32,
-        mut granted: Granted,
+        granted: Granted,
         program: Option<u32>,
     ) -> TableId {
         let may_start_again = self.shared.options.may_expose;
@@ -184,9 +180,6 @@ impl Client {
         table.observer = may_start_again.then(Default::default);
         (table.program, table.seen, table.view) = (program, granted.seen, granted.view);
         table.set_descriptors(granted.descriptors);
-        // Its clock has stood still while the image was on its way.
-        granted.sample.retain(|answer| answer.probe != Probe::Times);
-        table.set_sample(caller, granted.sample);
         table.note_isolation(caller);
         table.id
     }
@@ -236,7 +229,6 @@ impl Client {
         };
         let shared = &mut self.shared;
         table.note_signals(shared, caller);
-        table.note_replies(shared);
         if table.is_stale(shared, caller, call) {
             table.stamp(shared, caller);
             return Err(Ask::default());
@@ -252,16 +244,11 @@ impl Client {
                 query,
             } => table.look_up(shared, caller, (base, path, follows), query),
             Call::OpenAtHome { flags } => Err(table.ask_for_opened(caller, flags)),
-            Call::MakeDirectory { base, ref path } => table
-                .refuse_existing(shared, base, path)
-                .ok_or_else(Ask::default),
             Call::Cwd { room } => table.cwd(shared, room),
             Call::Id(kind) => Ok(Answer::Value(table.ids()?[kind as usize].into())),
-            Call::SetIds(kind, new) => table.set_ids(kind, new),
             Call::Read { fd, offset, bytes } => table.read(shared, caller, fd, offset, bytes),
             Call::Write { fd, offset, bytes } => table.offer_write(caller, fd, offset, bytes),
-            Call::Probe(probe, room) => table.probe(caller, probe, room),
-            Call::Descriptor(fd, command) => table.command(shared, caller, fd, command),
+            Call::Descriptor(fd, command) => table.command(shared, fd, command),
         }
     }
 
@@ -314,42 +301,6 @@ impl Client {
         for table in self.tables.values_mut() {
             table.return_files(&mut self.shared, |_| true);
         }
-    }
-
-    /// Defers telling home that a process now ignores `signal`, or no longer does. Two such changes cancel out. Returns
-    /// whether it was deferred.
-    pub fn toggle_ignored(&mut self, table: TableId, signal: i32, is_ignored: bool) -> bool {
-        let table = self.tables.get_mut(&table);
-        let Some(table) = table.filter(|_| self.shared.options.is_on) else {
-            return false;
-        };
-        let opposite = DeputyCall::Ignore {
-            signal,
-            is_ignored: !is_ignored,
-        };
-        match table.pending.iter().position(|call| *call == opposite) {
-            Some(at) => drop(table.pending.remove(at)),
-            None => table
-                .pending
-                .push(DeputyCall::Ignore { signal, is_ignored }),
-        }
-        table.touch(&mut self.shared);
-        self.shared.log.hurry(table.pid);
-        true
-    }
-
-    /// Defers telling home the new `name` of thread `tid`. Returns whether it was deferred.
-    pub fn name_thread(&mut self, table: TableId, tid: i32, name: [u8; 16]) -> bool {
-        let table = self.tables.get_mut(&table);
-        let Some(table) = table.filter(|of| self.shared.options.is_on && of.may_defer()) else {
-            return false;
-        };
-        table
-            .pending
-            .retain(|call| !matches!(call, DeputyCall::Name { tid: other, .. } if *other == tid));
-        table.pending.push(DeputyCall::Name { tid, name });
-        table.touch(&mut self.shared);
-        true
     }
 
     /// Returns the tables whose deputies lag behind by at least such a `backlog`, to be [synchronised](Client::sync) when no request

@@ -81,10 +81,6 @@ impl Inode {
     pub(crate) fn is_directory(&self) -> bool {
         matches!(self.kind, Kind::Directory(_))
     }
-
-    pub(crate) fn is_searchable(&self) -> bool {
-        self.is_executable && self.is_directory()
-    }
 }
 
 /// The type of an [`Inode`].
@@ -214,16 +210,12 @@ pub enum DeputyCall {
     Dup { from: i32, fd: i32, cloexec: bool },
     /// The same where `fd` is open, as dup3(2) does.
     Replace { from: i32, fd: i32, cloexec: bool },
-    /// Names a thread.
-    Name { tid: i32, name: [u8; 16] },
     /// Closes a descriptor.
     Close(i32),
     /// Sets the offset.
     Seek { fd: i32, offset: u64 },
     /// Sets `FD_CLOEXEC`.
     SetCloexec { fd: i32, cloexec: bool },
-    /// Sets the disposition of a signal to "ignore", or to the default.
-    Ignore { signal: i32, is_ignored: bool },
 }
 
 /// The delegations that are to come with the reply to a forwarded call.
@@ -235,14 +227,8 @@ pub struct Ask {
     pub view: bool,
     /// Its [`Descriptors`].
     pub descriptors: bool,
-    /// The answers to all [`Probe`]s.
-    pub sample: bool,
-    /// With those, also the answers about each of its children.
-    pub children: bool,
     /// An [`OpenFile`].
     pub file: Option<AskFile>,
-    /// The same, also about the thread that the call makes.
-    pub newborn: bool,
 }
 
 /// The part of an [`Ask`] about an open file.
@@ -295,45 +281,6 @@ pub struct Granted {
     pub descriptors: Option<Descriptors>,
     /// As asked, if the file can be delegated.
     pub file: Option<OpenFile>,
-    /// As asked.
-    pub sample: Vec<Probed>,
-    /// When home has begun and ended to make this, by a counter that all of its threads advance.
-    pub made: Option<(u64, u64)>,
-}
-
-/// A call whose answer is part of a sample.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Probe {
-    /// getrlimit(2) for this resource.
-    Limit(u32),
-    /// sysinfo(2).
-    System,
-    /// getrusage(2) for the children.
-    Children,
-    /// times(2). The process's own times are its deputy's.
-    Times,
-    /// `TCGETS` for this standard stream.
-    Terminal(i32),
-    /// `F_GETFL` for this standard stream.
-    Flags(i32),
-    /// sched_getaffinity(2) for this thread.
-    Affinity(i32),
-    /// The same into one word, which fails on a machine with more processors.
-    AffinityWord(i32),
-    /// wait4(2) with `WNOHANG` for this child. A sample has it only if the child has not ended.
-    Child(i32),
-}
-
-/// The answer to such a call.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Probed {
-    /// The call.
-    pub probe: Probe,
-    /// Its result.
-    pub result: i64,
-    /// What it has written.
-    #[serde(with = "serde_bytes")]
-    pub data: Vec<u8>,
 }
 
 /// What paths mean to a process.

@@ -1,6 +1,5 @@
 //! Home's side: which host holds which delegation, and what a change recalls.
 
-mod contents;
 mod prefetch;
 mod revalidation;
 
@@ -43,8 +42,6 @@ pub trait FileSystem {
     fn list(&mut self, id: DelegationId, bytes_max: usize) -> Option<Listing>;
     /// Identifies the content of a regular file. Also returns whether hosts [may open](Inode::is_open) it now.
     fn content(&mut self, id: DelegationId) -> (Content, bool);
-    /// Whether the content of a file can be sent to a host that has no open of it forwarded.
-    fn is_readable(&self, id: DelegationId) -> bool;
     /// Ends the watch.
     fn unwatch(&mut self, id: DelegationId);
     /// Closes the file, which no host uses any more.
@@ -84,8 +81,6 @@ struct Granted {
     absent: Vec<Vec<u8>>,
     /// For a directory: the limit that its listing has exceeded.
     too_large: usize,
-    /// For a directory: the entries that have been offered last.
-    spread: Option<prefetch::Spread>,
     /// It is a regular file that has to be examined anew to be opened.
     is_attrs_only: bool,
 }
@@ -120,7 +115,6 @@ pub struct Server<F> {
     batches: HashMap<HostId, Batch>,
     last_id: DelegationId,
     prefetcher: prefetch::Prefetcher,
-    predictors: HashMap<HostId, predictor::Predictor>,
     revalidation: revalidation::Revalidation,
 }
 
@@ -155,7 +149,6 @@ impl<F: FileSystem> Server<F> {
             batches: HashMap::default(),
             last_id: 0,
             prefetcher: prefetch::Prefetcher::default(),
-            predictors: HashMap::default(),
             revalidation: revalidation::Revalidation::default(),
         }
     }
@@ -277,7 +270,6 @@ impl<F: FileSystem> Server<F> {
             holders: Vec::new(),
             absent: Vec::new(),
             too_large: 0,
-            spread: None,
             is_attrs_only,
         };
         self.granted.insert(id, granted);
@@ -466,7 +458,6 @@ impl<F: FileSystem> Server<F> {
 
     /// Recalls all delegations.
     pub fn recall_all(&mut self) {
-        self.predictors.clear();
         Vec::from_iter(self.granted.keys().copied())
             .into_iter()
             .for_each(|id| self.recall_one(id));
@@ -514,6 +505,5 @@ impl<F: FileSystem> Server<F> {
         let all = Vec::from_iter(self.granted.keys().chain(self.recalled.keys()).copied());
         all.into_iter().for_each(|id| self.forget(host, id));
         self.batches.remove(&host);
-        self.predictors.remove(&host);
     }
 }

@@ -6,17 +6,16 @@ use std::io::Seek;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 
 use nix::fcntl::{FcntlArg, fcntl};
 use sys::limits::{self, RLIMIT_FSIZE, UNLIMITED};
 use sys::pidfd;
 use sys::thread::lock;
-use sys::window::Mailbox;
 use vfs::attrs::Attrs;
 use vfs::messages::{Ask, AskFile, Content, DelegationId, Granted, Kind, Need, OpenFile, Opened};
 
-use super::{pipes, sample, view};
+use super::{pipes, view};
 use crate::delegations::files::{attrs_at, attrs_of};
 use crate::delegations::reservations::{Credit, credit_max};
 use crate::file_facts::file_systems;
@@ -38,13 +37,7 @@ const NULL_DEVICE: u64 = libc::makedev(1, 3);
 const AT_HOME: i32 = libc::O_PATH | libc::O_DIRECT | libc::O_DSYNC | libc::O_ASYNC;
 
 /// Grants what a call of `thread` has asked for, which has returned `result`.
-pub(crate) fn grant(
-    job: &Job,
-    thread: &DeputyThread,
-    mailbox: &mut Mailbox,
-    ask: &Ask,
-    result: i64,
-) -> Granted {
+pub(crate) fn grant(job: &Job, thread: &DeputyThread, ask: &Ask, result: i64) -> Granted {
     let deputy = &thread.deputy;
     if !job.setup.read_ahead || deputy.delegable == Delegable::Nothing {
         return Granted::default();
@@ -56,24 +49,12 @@ pub(crate) fn grant(
             .filter(|fd| *fd >= 0)?;
         open_file(job, thread, fd, asked)
     };
-    let begun = next_moment();
     Granted {
         view: ask.view.then(|| view::of(job, thread)),
         descriptors: ask.descriptors.then(|| view::descriptors(thread)).flatten(),
         file: ask.file.and_then(file),
-        sample: match i32::try_from(result) {
-            Ok(tid @ 1..) if ask.newborn => sample::take(job, thread, mailbox, Some(tid), false),
-            _ if ask.sample => sample::take(job, thread, mailbox, None, ask.children),
-            _ => Vec::new(),
-        },
         seen: deputy.host.outbox.last(),
-        made: Some((begun, next_moment())),
     }
-}
-
-fn next_moment() -> u64 {
-    static COUNT: AtomicU64 = AtomicU64::new(1);
-    COUNT.fetch_add(1, SeqCst)
 }
 
 fn path_of(file: &File) -> Option<std::path::PathBuf> {

@@ -165,12 +165,7 @@ fn apply(
                 deputy.recovery().note_reported(all);
             }
         }
-        Op::Used { program, paths } => {
-            if host.may_resolve.load(SeqCst) {
-                delegations.grant(host, |server| server.used(host.number, &paths));
-            }
-            job.history.record(program, paths);
-        }
+        Op::Used { program, paths } => job.history.record(program, paths),
     }
     Ok(())
 }

@@ -9,7 +9,6 @@ use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -86,29 +85,12 @@ fn make(job: &Job, thread: &DeputyThread, made: DeputyCall, file: Option<&File>)
             let flags = if cloexec { libc::O_CLOEXEC } else { 0 };
             plain(thread, libc::SYS_dup3, [from, fd, flags])
         }),
-        DeputyCall::Name { tid, name } => {
-            // That thread is in no call: its next one follows this.
-            if let Some(named) = job.deputies.thread(tid)
-                && Arc::ptr_eq(&named.deputy, &thread.deputy)
-            {
-                call(&named, libc::SYS_prctl, &name, |at| {
-                    [libc::PR_SET_NAME as u64, at]
-                });
-            }
-            0
-        }
         DeputyCall::Close(fd) => close(job, thread, fd),
         DeputyCall::Seek { fd, offset } => {
             call(thread, libc::SYS_lseek, &[], |_| [fd as u64, offset])
         }
         DeputyCall::SetCloexec { fd, cloexec } => {
             plain(thread, libc::SYS_fcntl, [fd, libc::F_SETFD, cloexec.into()])
-        }
-        DeputyCall::Ignore { signal, is_ignored } => {
-            // SIG_DFL is 0, and SIG_IGN is 1.
-            let action = [is_ignored.into(), 0, 0, 0].map(u64::to_ne_bytes);
-            let args = |at| [signal as u64, at, 0, 8];
-            call(thread, libc::SYS_rt_sigaction, action.as_flattened(), args)
         }
     }
 }

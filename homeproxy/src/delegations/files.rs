@@ -607,10 +607,6 @@ impl FileSystem for Files {
         (content, has_copy || self.open.contains_key(&id))
     }
 
-    fn is_readable(&self, id: DelegationId) -> bool {
-        self.open.contains_key(&id) || self.network.contains_key(&id)
-    }
-
     fn unwatch(&mut self, id: DelegationId) {
         self.count -= 1;
         self.pipes

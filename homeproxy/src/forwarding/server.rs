@@ -260,7 +260,7 @@ impl Server<'_> {
         recorder::call(thread.tid, call.nr, recorder::Call::Ends(result));
         counted_moves::note_result(self.job, call, result);
         if let Some(ask) = ask.filter(|_| has_returned(result) && !RESTARTS.contains(&result)) {
-            let granted = asks::grant(self.job, thread, &mut mailbox, &ask, result);
+            let granted = asks::grant(self.job, thread, &ask, result);
             // What is granted may be newer than the deputy's last look for signals.
             procfs::after_signals(&self.job.procfs, thread, &mut mailbox, result);
             self.grant(&granted)?;

@@ -255,7 +255,6 @@ impl Journal {
             DeputyCall::Close(fd)
             | DeputyCall::Seek { fd, .. }
             | DeputyCall::SetCloexec { fd, .. } => (Some(fd), None),
-            DeputyCall::Ignore { .. } | DeputyCall::Name { .. } => (None, None),
             DeputyCall::Replace { .. } => return false,
         };
         self.opened.extend(made);

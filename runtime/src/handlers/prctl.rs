@@ -22,7 +22,6 @@ pub(super) fn control(worker: &mut Worker, call: Syscall) -> Verdict {
         libc::PR_GET_SECCOMP if thread.process.filters.count() > 0 => {
             Verdict::Answer(FILTER as i64)
         }
-        libc::PR_SET_NAME if worker.supervisor.files.defer_name(thread, args[1]) => Verdict::Native,
         _ => match row.resolve(args).route {
             Route::Here => Verdict::Native,
             Route::GoHome => worker.migrate_home(thread, HomeCall::named("prctl").for_good()),

@@ -152,16 +152,15 @@ impl CallLane {
 
     /// Waits for the next frame that is an answer, and for all that home has put before it.
     fn receive(&mut self) -> Result<Frame<'_>, LaneError> {
-        let mut made = None;
         loop {
             let frame = self.receiver.recv()?;
             match frame.kind {
                 Kind::Objects | Kind::After => self.fences.wait(&frame)?,
-                Kind::Granted => made = self.granted.insert(control::decode(frame.payload)?).made,
+                Kind::Granted => self.granted = Some(control::decode(frame.payload)?),
                 _ => break,
             }
         }
-        self.fences.answered(made);
+        self.fences.answered();
         self.stopwatch.answered();
         self.receiver.last().ok_or(LaneError::Closed)
     }

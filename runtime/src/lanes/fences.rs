@@ -83,9 +83,9 @@ impl Fences {
         Ok(())
     }
 
-    /// An answer has arrived, perhaps with a grant that was `made` then.
-    pub(super) fn answered(&self, made: Option<(u64, u64)>) {
+    /// An answer has arrived.
+    pub(super) fn answered(&self) {
         self.delegations
-            .with(|client| client.confirm(self.table, self.followed, made));
+            .with(|client| client.confirm(self.table, self.followed));
     }
 }

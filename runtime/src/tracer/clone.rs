@@ -314,28 +314,19 @@ fn ask_home(supervisor: &Supervisor, thread: &Thread, birth: &Birth) -> i64 {
         thread.process.memory.share();
     }
     let caller = supervisor.files.caller(thread);
-    let mut ask = Ask {
-        newborn: birth.is_thread() && caller.isolation.if_private().is_some(),
-        ..Ask::default()
+    let forwarded = Forwarded {
+        effect,
+        named: Vec::new(),
+        call: None,
     };
-    let (forwarded, mut reply) = (
-        Forwarded {
-            effect,
-            named: Vec::new(),
-            call: None,
-        },
-        None,
-    );
     let ticket = supervisor
         .files
         .delegations
-        .with(|client| client.begin(&caller, forwarded, &mut ask));
+        .with(|client| client.begin(&caller, forwarded, &Ask::default()));
     let result = lock(&thread.link).as_mut().map_or(GONE, |link| {
-        let asked = if ask.newborn { link.ask(&ask) } else { Ok(()) };
-        let answered = asked
-            .and_then(|()| link.send_call(Kind::Fork, &call))
+        let answered = link
+            .send_call(Kind::Fork, &call)
             .and_then(|()| link.await_answer());
-        reply = link.take_granted().map(|granted| (ask, granted, true));
         match answered.and_then(|()| link.answer()) {
             Ok(answer) => call
                 .scatter(answer.result, answer.data, &memory)
@@ -349,6 +340,6 @@ fn ask_home(supervisor: &Supervisor, thread: &Thread, birth: &Birth) -> i64 {
     supervisor
         .files
         .delegations
-        .end_call(|client| client.end(&caller, ticket, Some(result), reply));
+        .end_call(|client| client.end(&caller, ticket, Some(result), None));
     result
 }

@@ -1,7 +1,6 @@
 //! The machine: its names, modules, swap, accounting, logs.
 
 use super::{bytes, counted_by, go_home, gone, home};
-use crate::effects::Needs;
 use crate::replay::Replay;
 use crate::row::Arg::*;
 use crate::row::Row;
@@ -10,9 +9,7 @@ const KEXEC: &str = "brings the process home: its list of segments points at fur
 
 pub(super) const ROWS: &[Row] = &[
     home(63, "uname", &[Out(bytes(390))], "").replays(Replay::Repeats),
-    home(99, "sysinfo", &[Out(bytes(112))], "")
-        .needs(Needs::Sample)
-        .replays(Replay::Looks),
+    home(99, "sysinfo", &[Out(bytes(112))], "").replays(Replay::Looks),
     home(103, "syslog", &[Int32, OutRet(counted_by(2), 1), Int32], ""),
     gone(134, "uselib"),
     home(153, "vhangup", &[], ""),

@@ -35,8 +35,8 @@ pub(super) const ROWS: &[Row] = &[
         // The status is written before the resources, which may have nowhere to go.
         &[Int32, InOutAny(bytes(4)), Int32, InOut(bytes(144))],
         CHILDS_RESOURCES,
-    ).needs(Needs::Sample).replays(Replay::Takes),
-    home(97, "getrlimit", &[Int32, Out(bytes(16))], "").needs(Needs::Sample).replays(Replay::Looks),
+    ).replays(Replay::Takes),
+    home(97, "getrlimit", &[Int32, Out(bytes(16))], "").replays(Replay::Looks),
     go_home(101, "ptrace", &[Int, Int, Addr, Addr], TRACED),
     home(102, "getuid", &[], "").needs(Needs::View).replays(Replay::Looks),
     home(104, "getgid", &[], "").needs(Needs::View).replays(Replay::Looks),
@@ -52,7 +52,7 @@ pub(super) const ROWS: &[Row] = &[
     home(114, "setregid", &[Int32, Int32], "").does(Effect::ChangesView),
     home(115, "getgroups", &[Int32, OutRet(Size::Times(0, 4), 4)], "").replays(Replay::Repeats),
     home(116, "setgroups", &[Int32, In(Size::Times(0, 4))], "").does(Effect::ChangesView),
-    special(117, "setresuid", &[Int32, Int32, Int32], "").needs(Needs::View).does(Effect::ChangesView),
+    special(117, "setresuid", &[Int32, Int32, Int32], "").does(Effect::ChangesView),
     home(
         118,
         "getresuid",
@@ -60,7 +60,7 @@ pub(super) const ROWS: &[Row] = &[
         &[InOutAny(bytes(4)), InOutAny(bytes(4)), Out(bytes(4))],
         "",
     ).replays(Replay::Repeats),
-    home(119, "setresgid", &[Int32, Int32, Int32], "").needs(Needs::View).does(Effect::ChangesView),
+    home(119, "setresgid", &[Int32, Int32, Int32], "").does(Effect::ChangesView),
     home(
         120,
         "getresgid",
@@ -126,7 +126,7 @@ pub(super) const ROWS: &[Row] = &[
         "sched_getaffinity",
         &[Int32, Int32, OutRet(counted_by(1), 1)],
         "home's CPUs",
-    ).needs(Needs::Sample).replays(Replay::Repeats),
+    ).replays(Replay::Repeats),
     gone(205, "set_thread_area"),
     gone(211, "get_thread_area"),
     here(218, "set_tid_address", &[Addr], ""),
@@ -147,7 +147,7 @@ pub(super) const ROWS: &[Row] = &[
         "prlimit64",
         &[Int32, Int32, In(bytes(16)), Out(bytes(16))],
         LIMIT,
-    ).needs(Needs::Sample).does(Effect::SetsLimit).replays(Replay::SetsLimit(1)),
+    ).does(Effect::SetsLimit).replays(Replay::SetsLimit(1)),
     go_home(
         298,
         "perf_event_open",

@@ -1,7 +1,7 @@
 //! Clocks, sleeping, timers, times used.
 
 use super::{bytes, here, home, special};
-use crate::effects::{Effect, Needs};
+use crate::effects::Effect;
 use crate::interruption::Wait;
 use crate::replay::Replay;
 use crate::row::Arg::*;
@@ -36,12 +36,8 @@ pub(super) const ROWS: &[Row] = &[
         &[Out(bytes(16)), Out(bytes(8))],
         "the host node's clock",
     ),
-    special(98, "getrusage", &[Int32, Out(bytes(144))], CPU_TIME)
-        .needs(Needs::Sample)
-        .replays(Replay::Repeats),
-    special(100, "times", &[Out(bytes(32))], CPU_TIME)
-        .needs(Needs::Sample)
-        .replays(Replay::Repeats),
+    special(98, "getrusage", &[Int32, Out(bytes(144))], CPU_TIME).replays(Replay::Repeats),
+    special(100, "times", &[Out(bytes(32))], CPU_TIME).replays(Replay::Repeats),
     home(159, "adjtimex", &[InOut(bytes(208))], ""),
     home(
         164,

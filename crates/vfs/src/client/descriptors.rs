@@ -1,11 +1,9 @@
 //! Calls about one descriptor, other than reads and writes.
 
 use super::fd_table::FdTable;
-use super::{Answer, Caller, Client, Shared, Source, TableId};
+use super::{Answer, Client, Shared, Source, TableId};
 use crate::call::Command;
-use crate::messages::{
-    Ask, Content, DelegationId, DeputyCall, Digest, Kind, Locks, Op, Opened, Probe,
-};
+use crate::messages::{Ask, Content, DelegationId, DeputyCall, Digest, Kind, Locks, Op, Opened};
 
 /// Offsets up to this are valid on every file system that is delegated.
 pub(super) const OFFSET_MAX: u64 = 1 << 34;
@@ -14,7 +12,6 @@ impl FdTable {
     pub(super) fn command(
         &mut self,
         shared: &mut Shared,
-        caller: &Caller,
         fd: i32,
         command: Command,
     ) -> Result<Answer, Ask> {
@@ -45,13 +42,7 @@ impl FdTable {
             {
                 Some(Answer::Value(-i64::from(libc::ENOTTY)))
             }
-            Command::IsTerminal if (0..=2).contains(&fd) => {
-                return self.probe(caller, Probe::Terminal(fd), u64::MAX);
-            }
             _ if self.is_delegated_as(fd, Opened::File) => self.about_file(shared, fd, command),
-            Command::GetFlags if (0..=2).contains(&fd) && is_own => {
-                return self.probe(caller, Probe::Flags(fd), u64::MAX);
-            }
             _ => None,
         };
         answer

@@ -11,7 +11,6 @@ impl DeputyCall {
         match *self {
             Dup { from, fd, .. } | Replace { from, fd, .. } => [from, fd].contains(&named),
             Open { fd, .. } | Close(fd) | Seek { fd, .. } | SetCloexec { fd, .. } => fd == named,
-            Ignore { .. } | Name { .. } => false,
         }
     }
 }
@@ -72,7 +71,6 @@ impl FdTable {
         self.in_flight
             .iter_mut()
             .for_each(|call| call.overlaps.add_descriptor(fd));
-        self.sample.take_if(|_| fd <= libc::STDERR_FILENO);
         Some(fd)
     }
 
@@ -109,7 +107,6 @@ impl FdTable {
         {
             is_at_home = matches!(self.pending.remove(last), DeputyCall::Replace { .. });
         }
-        self.sample.take_if(|_| fd <= libc::STDERR_FILENO);
         self.detach(shared, fd);
         self.open.as_mut().map(|open| open.remove(&fd));
         self.in_flight

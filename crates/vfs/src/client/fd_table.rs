@@ -13,7 +13,6 @@ use super::forwarded::InFlight;
 use super::log::Log;
 use super::observations::Observer;
 use super::readahead::Readahead;
-use super::sample::Sample;
 use super::writes::Credit;
 use super::{Shared, TableId};
 use crate::messages::{
@@ -107,14 +106,9 @@ pub(super) struct FdTable {
     pub(super) descriptions: HashMap<Key, Description>,
     pub(super) files: BTreeMap<Key, OpenFile>,
     last_key: Key,
-    pub(super) sample: Option<Sample>,
-    /// So many of the next replies are to bring a new one.
-    pub(super) sample_renewals: u8,
     pub(super) deferred: Deferred,
     /// It has had shared memory.
     pub(super) hears_guests: bool,
-    /// Number of the replies that it can know of.
-    pub(super) replies: u64,
     /// Calls for the deputy that are not logged yet.
     pub(super) pending: Vec<DeputyCall>,
     /// Calls are logged that no request has had the deputy make.

@@ -4,7 +4,7 @@
 //! applied there. So the calls of all other processes need not wait for a neighbour's writes.
 
 use super::fd_table::FdTable;
-use super::{Caller, Client, Isolation, Shared, TableId};
+use super::{Caller, Client, Isolation, TableId};
 
 /// Counts a process's logged writes to pipes, which others can notice at once.
 #[derive(Default)]
@@ -41,13 +41,6 @@ impl FdTable {
             Isolation::SharedHere(_) | Isolation::SharedAnywhere
         );
     }
-
-    /// Counts the replies to other guests as its own, if the process can learn from them.
-    pub(super) fn note_replies(&mut self, shared: &Shared) {
-        if self.hears_guests {
-            self.replies = shared.replies;
-        }
-    }
 }
 
 impl Client {
@@ -72,25 +65,10 @@ impl Client {
         }
     }
 
-    /// Records the reply to a request that has followed `fence`. That ends the rights which last until the next reply.
-    /// `made`: [that](crate::messages::Granted::made) of its grant.
-    pub fn confirm(&mut self, table: TableId, fence: Fence, made: Option<(u64, u64)>) {
+    /// Records the reply to a request that has followed `fence`.
+    pub fn confirm(&mut self, table: TableId, fence: Fence) {
         if let Some(table) = self.tables.get_mut(&table) {
-            if let Some((_, ended)) = made {
-                for call in &mut table.in_flight {
-                    call.meanwhile.add(ended);
-                }
-            }
             table.deferred.confirmed = table.deferred.confirmed.max(fence.deferred);
-        }
-        self.end_transient(table);
-    }
-
-    /// Ends the rights that last until a process may have learned something.
-    pub fn end_transient(&mut self, table: TableId) {
-        self.shared.replies += 1;
-        if let Some(table) = self.tables.get_mut(&table) {
-            table.replies += 1;
         }
     }
 

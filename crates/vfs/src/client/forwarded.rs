@@ -6,11 +6,10 @@
 use syscalls::effects::Effect;
 
 use super::fd_table::{FdTable, OpenFile};
-use super::sample::Meanwhile;
 use super::writes::Credit;
 use super::{Caller, Client, Shared};
 use crate::call::{Call, Command};
-use crate::messages::{self, Ask, Granted, Locks, Opened, Probe};
+use crate::messages::{self, Ask, Granted, Locks, Opened};
 
 /// Most descriptors of overlapping calls that are told apart.
 const NAMED_MAX: usize = 16;
@@ -39,7 +38,6 @@ pub(super) struct InFlight {
     affected: Vec<i32>,
     /// What it is, if its result says something about descriptors.
     call: Option<Call>,
-    pub(super) meanwhile: Meanwhile,
     pub(super) overlaps: Overlaps,
 }
 
@@ -229,7 +227,7 @@ impl FdTable {
 }
 
 impl Client {
-    /// Prepares a table for a call that is not answered here, and adds to what that is going to `ask` for.
+    /// Prepares a table for a call that is not answered here, and that is going to `ask` for this.
     pub fn begin(
         &mut self,
         caller: &Caller,
@@ -238,7 +236,7 @@ impl Client {
             named,
             call,
         }: Forwarded<'_>,
-        ask: &mut Ask,
+        ask: &Ask,
     ) -> Ticket {
         match effect {
             Effect::HidesView => self.turn_off(),
@@ -252,8 +250,6 @@ impl Client {
             return Ticket(0);
         };
         table.note_isolation(caller);
-        table.note_replies(shared);
-        ask.sample |= table.sample_renewals > 0 && table.moment(caller).is_some();
         if ask.updates || caller.isolation.if_private().is_none() {
             shared.log.know_all(table.pid);
         }
@@ -300,7 +296,6 @@ impl Client {
             call: call
                 .filter(|call| matches!(call, Call::Descriptor(..)))
                 .cloned(),
-            meanwhile: Meanwhile::after(table.replies),
             overlaps,
         });
         Ticket(ticket)
@@ -323,24 +318,16 @@ impl Client {
             && let Some(at) = table.in_flight.iter().position(|of| of.ticket == ticket.0)
         {
             let call = table.in_flight.swap_remove(at);
-            table.note_replies(shared);
             table.follow(shared, &call, result);
             // A read or a write that is not answered here has been at home.
             let is_caught_up = call.effect == Effect::Transfers && result >= Some(0);
             table
                 .duplicated_after
                 .take_if(|after| is_caught_up && *after < call.ticket);
-            if let Some((ask, mut granted, true)) = reply.filter(|_| shared.options.is_on) {
+            if let Some((ask, granted, true)) = reply.filter(|_| shared.options.is_on) {
                 table.seen = table.seen.max(granted.seen);
                 if granted.view.is_some() && !call.overlaps.view {
                     table.view = granted.view;
-                }
-                if call.meanwhile.are_older(granted.made, table.replies) {
-                    granted.sample.retain(|answer| {
-                        !call.overlaps.descriptors
-                            || !matches!(answer.probe, Probe::Terminal(_) | Probe::Flags(_))
-                    });
-                    table.set_sample(caller, granted.sample);
                 }
                 table.set_descriptors(granted.descriptors.filter(|_| !call.overlaps.descriptors));
                 if let (Some(asked), Some(file)) = (ask.file, granted.file)

@@ -2,7 +2,7 @@
 
 use super::fd_table::{FdTable, OpenFile};
 use super::{Answer, Caller, Shared};
-use crate::call::{IdKind, O_LARGEFILE, Query};
+use crate::call::{O_LARGEFILE, Query};
 use crate::messages::{Ask, AskFile, Content, Kind, Locks, Need, Op, Want};
 use crate::observations::Found;
 use crate::path::{self, Unresolved};
@@ -46,16 +46,6 @@ impl FdTable {
             ..Ask::default()
         };
         self.view.as_ref().and_then(|view| view.ids).ok_or(ask)
-    }
-
-    /// Answers setresuid(2) or setresgid(2) if it changes nothing, as in each child of make.
-    pub(super) fn set_ids(&self, kind: IdKind, new: [u32; 3]) -> Result<Answer, Ask> {
-        /// How an id reads that the user namespace does not map. It cannot be set, user_namespaces(7).
-        const OVERFLOW: u32 = 65534;
-        let own = self.ids()?[kind as usize];
-        let is_kept = |id: &u32| *id == u32::MAX || *id == own && own != OVERFLOW;
-        let is_same = new.iter().all(is_kept);
-        is_same.then_some(Answer::Value(0)).ok_or_else(Ask::default)
     }
 
     /// Returns the canonical path of the directory where the path `text` begins: the root, or else `base`.
@@ -179,27 +169,6 @@ impl FdTable {
         shared.pending.add(want.clone(), caller);
         shared.log.push(Op::Want(want));
         Err(updates)
-    }
-
-    /// Answers the mkdir(2) of a path that exists: `EEXIST` precedes `EACCES` and `EROFS`. A miss asks for nothing, since the call
-    /// would invalidate it at once.
-    pub(super) fn refuse_existing(
-        &mut self,
-        shared: &mut Shared,
-        base: i32,
-        text: &[u8],
-    ) -> Option<Answer> {
-        self.ids().ok().filter(|_| shared.options.resolves_paths)?;
-        let start = self.start(shared, base, text).ok()?;
-        let known = |at: &[u8]| {
-            let (component, since, id) = shared.dentries.component(at)?;
-            // On a network file system the kernel asks the server each time, so that a directory can be a lock.
-            (since <= self.seen && shared.dentries.validity(id).is_none()).then_some(component)
-        };
-        let at = path::resolve(&start, text, false, known).ok()?;
-        let found = Found::of(shared.dentries.at(&at)?.1, false);
-        self.observe(shared, (&start, text, false), found);
-        Some(fails(libc::EEXIST))
     }
 
     fn is_full(&self) -> bool {

@@ -59,7 +59,7 @@ mod tests {
             now: Duration::ZERO,
             rtt: RTT,
             may_write: false,
-            isolation: Isolation::Alone(SignalCount(0)),
+            isolation: Isolation::Private(SignalCount(0)),
         };
         let view = View {
             ids: Some([0; 2]),

@@ -1,8 +1,8 @@
 //! Grants that no guest has asked for yet.
 //!
 //! A program that misses one file of a directory mostly needs its neighbours next. So a miss also brings their
-//! attributes, as far as that costs about two round trips, and [some of their contents](super::contents). It descends
-//! only into directories that are named like others in which guests have opened files, such as `__pycache__`.
+//! attributes, as far as that costs about two round trips. It descends only
+//! into directories that are named like others in which guests have opened files, such as `__pycache__`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use foldhash::HashSet;
 
 use super::{FileSystem, HostId, SMALL_LISTING_MAX, Server};
 use crate::listing::Listing;
-use crate::messages::{DATA_MAX, DelegationId, Inode, Kind, Need, Update, Want};
+use crate::messages::{DelegationId, Inode, Kind, Need, Update, Want};
 use crate::path;
 
 /// Half the time in which home examines one file.
@@ -21,18 +21,13 @@ const COST: Duration = Duration::from_micros(12);
 const MISS: Duration = Duration::from_micros(250);
 /// Files that each miss of a job adds to what the next may bring: a short program gets next to nothing.
 const FILES_PER_MISS: usize = 8;
-/// Content that a miss buys for each file that it may examine, and in all.
-const BYTES_PER_FILE: u64 = 4 << 10;
-const UNIT_MAX: u64 = DATA_MAX / 2;
-/// The largest file that comes with its attributes.
-const EXPECTED_BYTES_MAX: u64 = 64 << 10;
 /// Names that are passed over in the time of examining one.
 const VISITS_PER_FILE: usize = 16;
 /// Most endings and names that are learned.
 const LEARNED_MAX: usize = 256;
 /// [Loads](FileSystem::load) at which prefetching ends, at which a history is cut short, and at which a miss recalls
 /// everything. The rest is for files that guests have open.
-pub(super) const FULL_FOR_GUESSES: f64 = 0.7;
+const FULL_FOR_GUESSES: f64 = 0.7;
 const FULL_FOR_HISTORY: f64 = 0.9;
 const FULL: f64 = 0.95;
 
@@ -45,13 +40,6 @@ pub(super) struct Prefetcher {
     listed: HashSet<Vec<u8>>,
     /// Names of the directories in which guests have opened files.
     directories: HashSet<Vec<u8>>,
-}
-
-/// The entries of a directory that have been offered.
-pub(super) struct Spread {
-    pub(super) listing: Arc<Listing>,
-    /// Counts the grants among them.
-    pub(super) offers: u64,
 }
 
 fn name(path: &[u8]) -> &[u8] {
@@ -78,9 +66,6 @@ impl<F: FileSystem> Server<F> {
         }
         let granted_before = self.last_id;
         self.revalidation.last = None;
-        if want.need == Need::Attrs {
-            self.expect_open(host, &want.path);
-        }
         let id = self.grant(host, &want.path, want.need);
         if let Some(last) = self.revalidation.last
             && self.last_id == granted_before
@@ -111,65 +96,21 @@ impl<F: FileSystem> Server<F> {
         // A plain directory is mostly on the way to a file; one with an ending is one of a kind.
         let beside = (!is_directory || !ending(at).is_empty()).then(|| parent.to_vec());
         let queue = inside.into_iter().chain(beside).collect();
-        self.spread(host, queue, files, is_opened);
-        if let Some(id) = id.filter(|_| is_opened && !is_directory) {
-            self.predict_after_miss(host, id, UNIT_MAX.min(files as u64 * BYTES_PER_FILE));
-        }
+        self.spread(host, queue, files);
     }
 
-    /// Offers the content of a file that a guest only examines, if guests have opened others with its ending. A compiler
-    /// examines each header before it opens it, which would be a second miss.
-    fn expect_open(&mut self, host: HostId, at: &[u8]) {
-        let parent = path::split(at).and_then(|(parent, _)| self.by_path.get(parent).copied());
-        let is_searched =
-            |id| self.is_held_by(host, id) && self.inode(id).is_some_and(Inode::is_searchable);
-        let is_small = |inode: &Inode| {
-            matches!(
-                inode.kind,
-                Kind::File {
-                    size: ..=EXPECTED_BYTES_MAX,
-                    ..
-                }
-            )
-        };
-        if self.expects_type(host, at)
-            && parent.is_some_and(is_searched)
-            && self.revalidation.is_empty()
-            && at.len() < path::PATH_MAX
-            && let Some(id) = self.find(at, Need::Open, true)
-            && self.inode(id).is_some_and(is_small)
-        {
-            self.offer_file(host, id);
-        }
-    }
-
-    /// Returns the entries of a directory in which guests may look up names, and delegates them if they are settled. A build
-    /// writes beside its sources, so one that changes is read, too, if a guest `has_opened` a file there.
-    fn entries(
-        &mut self,
-        host: HostId,
-        id: DelegationId,
-        has_opened: bool,
-    ) -> Option<Arc<Listing>> {
+    /// Returns the entries of a directory in which guests may look up names, and delegates them, if they are settled.
+    fn entries(&mut self, host: HostId, id: DelegationId) -> Option<Arc<Listing>> {
         self.list(id, SMALL_LISTING_MAX);
         self.send(host, id);
         match &self.inode(id).filter(|inode| inode.is_executable)?.kind {
-            Kind::Directory(None) if has_opened && !self.files.is_settled(id) => {
-                self.files.list(id, SMALL_LISTING_MAX).map(Arc::new)
-            }
             Kind::Directory(listing) => listing.clone(),
             _ => None,
         }
     }
 
     /// Grants up to so many `files` in the directories of `queue`, and below them.
-    pub(super) fn spread(
-        &mut self,
-        host: HostId,
-        mut queue: VecDeque<Vec<u8>>,
-        files: usize,
-        has_opened: bool,
-    ) {
+    fn spread(&mut self, host: HostId, mut queue: VecDeque<Vec<u8>>, files: usize) {
         let mut visits = files * VISITS_PER_FILE;
         while visits > 0
             && let Some(directory) = queue.pop_front()
@@ -177,12 +118,9 @@ impl<F: FileSystem> Server<F> {
             // Not all of `/etc`, for a program that has opened `/etc/passwd`.
             let is_deep = directory.iter().filter(|byte| **byte == b'/').count() >= 2;
             let id = self.by_path.get(&directory).copied().filter(|_| is_deep);
-            let Some((id, listing)) =
-                id.and_then(|id| Some((id, self.entries(host, id, has_opened)?)))
-            else {
+            let Some(listing) = id.and_then(|id| self.entries(host, id)) else {
                 continue;
             };
-            let before = self.prefetcher.guesses;
             for name in listing.names().filter(|name| !name.starts_with(b".")) {
                 if visits == 0 || self.files.load() > FULL_FOR_GUESSES {
                     visits = 0;
@@ -195,11 +133,6 @@ impl<F: FileSystem> Server<F> {
                 }
                 self.prefetcher.guesses += examined;
                 visits = visits.saturating_sub(1.max(examined * VISITS_PER_FILE));
-            }
-            if let Some(granted) = self.granted.get_mut(&id) {
-                let earlier = granted.spread.as_ref().map_or(0, |spread| spread.offers);
-                let offers = earlier + (self.prefetcher.guesses - before) as u64;
-                granted.spread = Some(Spread { listing, offers });
             }
         }
     }
@@ -214,7 +147,7 @@ impl<F: FileSystem> Server<F> {
                 && self.inode(*id).is_some_and(is_unlisted)
         };
         let id = self.by_path.get(at).copied().filter(is_likely);
-        let Some(listing) = id.and_then(|id| self.entries(host, id, false)) else {
+        let Some(listing) = id.and_then(|id| self.entries(host, id)) else {
             return Vec::new();
         };
         let names = listing

@@ -220,10 +220,6 @@ impl FileSystem for Disk {
         (Content::Unhashed, true)
     }
 
-    fn is_readable(&self, _: DelegationId) -> bool {
-        true
-    }
-
     fn unwatch(&mut self, id: DelegationId) {
         self.watched.remove(&id);
     }

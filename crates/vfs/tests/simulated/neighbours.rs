@@ -215,7 +215,7 @@ impl Simulation {
         for (_, batch) in self.server.take_batches() {
             client.apply(0, batch.updates);
         }
-        client.confirm(caller.table, request.fence, None);
+        client.confirm(caller.table, request.fence);
         client.end(
             caller,
             request.ticket,

@@ -361,10 +361,7 @@ impl World {
                 }
                 true
             }
-            Op::Used { paths, .. } => {
-                server.used(at as u64, paths);
-                true
-            }
+            Op::Used { .. } => true,
             Op::Forget(id) => {
                 server.forget(at as u64, *id);
                 true

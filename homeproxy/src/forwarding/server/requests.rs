@@ -246,11 +246,9 @@ impl Server<'_> {
         let ask = Ask {
             view: true,
             descriptors: true,
-            // The deputy of a process that moves may be stopped.
-            sample: captured.image.departure == 0,
             ..Ask::default()
         };
-        let mut granted = asks::grant(job, thread, &mut thread.own_mailbox(), &ask, 0);
+        let mut granted = asks::grant(job, thread, &ask, 0);
         let (has_moved, pid) = (captured.image.departure != 0, deputy.pid);
         let begins =
             job.setup.path_cache && granted.view.as_ref().is_some_and(|view| view.ids.is_some());
