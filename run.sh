@@ -41,7 +41,7 @@ show() {
 echo "
 == Building $(ls ./*.c | wc -l) C programs in parallel. Node 1 is home. Node 2 is made for this command, and stands for your server.
 == It has the same cores, so it saves no time here; --spare-home sends the compilers there all the same."
-show mosexec --embedded 2 --spare-home -j -v --report make -s
+show mosexec --embedded 2 --spare-home --tasks --linger 0 -v --report make -s
 
 echo '
 == The same build as a whole job: all of it runs on node 2, in a container that has the files of node 1.'

@@ -2,7 +2,7 @@
 #
 #   mosctl secret homenode.secret
 #   sed "s/SECRET/$(cat homenode.secret)/" kubernetes.yaml | kubectl apply -f -
-#   kubectl exec -it daemonset/homenode -- mosexec -j make
+#   kubectl exec -it daemonset/homenode -- mosexec -j python3 pool.py
 #
 # The image is that of the script `image`, with the programs that you run: import it on each machine, or name your registry
 # below. docs/reference/sites.md says what the machines need.

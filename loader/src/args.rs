@@ -71,7 +71,7 @@ const EXAMPLES: &str = "\
 Examples:
   mosexec --whole --ssh bigbox make   run it all on a machine that has sshd
   mosexec --tasks make                run its compilers on all machines
-  mosexec -j make                     spread its processes, and move them
+  mosexec -j python3 pool.py          spread its workers, and move them
   mosexec --embedded 2 --on 2 ls      try it on this machine, without a cluster";
 
 const STATUS_AND_ENVIRONMENT: &str = "\

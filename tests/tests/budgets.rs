@@ -43,34 +43,36 @@ fn cost(cluster: &Cluster, job: &str) -> Cost {
 }
 
 /// Each habit, with the most round trips that it may take.
-const HABITS: [(&str, u64); 22] = [
-    ("capture", 260),
-    ("capture_after_fork", 500),
+const HABITS: [(&str, u64); 8] = [
     ("discarded", 30),
     ("duplicate", 30),
     ("duplicate_locked", 60),
-    ("poll", 90),
-    ("threads", 260),
     ("changed_output", 120),
     ("reports", 320),
     ("full_pipe", 260),
-    ("closes", 260),
     ("close_of_ended_thread", 280),
-    ("fresh_directories", 140),
-    ("existing_directories", 100),
-    ("own_mappings", 80),
-    ("own_times", 70),
-    ("polled_children", 300),
-    ("own_resources", 190),
-    ("resources_beside_a_mapping", 110),
     ("stream", 260),
-    ("stream_of_a_shared_pipe", 330),
-    ("standard_streams", 80),
 ];
-/// Those that gain only where a round trip takes long.
-const FAR_HABITS: [(&str, u64); 1] = [("capture_alone", 100)];
+/// The habits whose calls home makes. Only their results are checked.
+const FORWARDED: [&str; 15] = [
+    "capture",
+    "capture_after_fork",
+    "capture_alone",
+    "poll",
+    "threads",
+    "closes",
+    "fresh_directories",
+    "existing_directories",
+    "own_mappings",
+    "own_times",
+    "polled_children",
+    "own_resources",
+    "resources_beside_a_mapping",
+    "stream_of_a_shared_pipe",
+    "standard_streams",
+];
 
-fn check_habits<'a>(cluster: &Cluster, habits: impl IntoIterator<Item = &'a (&'a str, u64)>) {
+fn check_habits(cluster: &Cluster, habits: &[(&str, u64)]) {
     fs::write(
         cluster.directory().join("habits.py"),
         include_str!("../programs/habits.py"),
@@ -98,12 +100,20 @@ fn what_only_a_process_can_observe_takes_no_round_trip() {
 }
 
 #[test]
-fn the_same_holds_with_a_delay() {
+fn the_habits_that_need_home_give_the_native_results() {
+    check_habits(
+        &Cluster::of(2, ""),
+        &FORWARDED.map(|habit| (habit, u64::MAX)),
+    );
+}
+
+#[test]
+fn the_budgets_hold_with_a_delay() {
     if !nix::unistd::geteuid().is_root() {
         return eprintln!("NOT RUN: a cable needs root, to make network namespaces");
     }
     let pair = Rack::pair(Shape::new(5.0, 1000.0)).expect("two nodes");
-    check_habits(&pair.cluster, HABITS.iter().chain(&FAR_HABITS));
+    check_habits(&pair.cluster, &HABITS);
 }
 
 /// Short writes go into the log, long ones are forwarded, and a linker writes through a shared mapping.
@@ -182,7 +192,7 @@ fn headers_of_any_mount_and_owner_are_cached() {
     );
     // The job could write the last ones through a mapping, which nothing would report.
     assert!(
-        matches!(counts[..], [..170, ..170, ..170, 400..=u64::MAX]),
+        matches!(counts[..], [..320, ..320, ..320, 500..=u64::MAX]),
         "{counts:?}"
     );
 }

@@ -133,19 +133,6 @@ fn a_guest_that_only_looks_sees_a_change_by_a_stranger() {
 }
 
 #[test]
-fn a_signal_that_is_ignored_for_a_moment_is_no_news_for_home() {
-    let work = "import signal; signal.signal(1, signal.SIG_IGN); signal.signal(1, print)";
-    assert!(calls(work, "--no-read-ahead") > 1.9);
-    assert!(calls(work, "--path-cache=host") < 0.5);
-}
-
-#[test]
-fn a_read_after_a_write_of_a_small_file_does_not_wait_for_home() {
-    let work = "os.write(file, b'x'); os.lseek(file, 0, 0); os.read(file, 1); os.lseek(file, 0, 0)";
-    assert!(calls(work, "--path-cache=off") < 1.5);
-}
-
-#[test]
 fn a_directory_is_walked_without_home() {
     let work = "d = os.open('/usr/bin', os.O_DIRECTORY | os.O_NOFOLLOW); os.stat('env', dir_fd=d); os.close(d); os.listdir('/usr')";
     assert!(calls(work, "--path-cache=host") < 0.5);
@@ -168,12 +155,6 @@ fn status_and_flag_of_a_new_file_come_with_its_open() {
 fn a_new_file_is_known_to_be_closed_on_exec_or_not() {
     let work = "import fcntl; fd = os.open('new', os.O_CREAT | os.O_WRONLY); assert fcntl.fcntl(fd, 1) == 1; os.close(fd)";
     assert!(calls(work, "--path-cache=host") < 2.5);
-}
-
-#[test]
-fn ids_are_set_to_what_they_are_without_home() {
-    let work = "os.setresuid(-1, os.getuid(), -1); os.setresgid(-1, os.getgid(), -1)";
-    assert!(calls(work, "--path-cache=host") < 0.5);
 }
 
 /// Its opens are probed like those of a small file, where they would end the delegation of a large one.

@@ -40,9 +40,8 @@ fn a_failed_write_that_no_call_reports_fails_the_process() {
     );
 }
 
-/// The close of a process's second file returns before home has tried its writes.
 #[test]
-fn a_file_whose_close_has_hidden_a_failed_write_replaces_no_other() {
+fn each_close_reports_a_failed_write() {
     let script = "import os
 for name in ('sound', 'new'):
     fd = os.open(name, os.O_WRONLY | os.O_CREAT); os.write(fd, b'a')

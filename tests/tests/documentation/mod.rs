@@ -154,7 +154,7 @@ fn run_commands(name: &str, wanted: &[&str]) {
     let is_wanted = |line: &str| {
         let mut used = OPTIONAL
             .iter()
-            .filter(|name| line.contains(&format!("-j {name} ")));
+            .filter(|name| line.contains(&format!(" {name} ")));
         used.all(|name| wanted.contains(name))
     };
     let commands = commands

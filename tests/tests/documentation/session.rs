@@ -47,6 +47,8 @@ impl Session {
         // Files that the examples compile and run.
         let write = |name, text| std::fs::write(directory.path().join(name), text);
         write("Makefile", "all:\n\t@echo made\n").expect("a file of our own");
+        let pool = "import multiprocessing\nif __name__ == '__main__': print(multiprocessing.Pool().map(abs, [-1]))\n";
+        write("pool.py", pool).expect("a file of our own");
         write("compute", "#!/bin/sh\nexec sleep 600\n").expect("a file of our own");
         let runnable = Permissions::from_mode(0o755);
         std::fs::set_permissions(directory.path().join("compute"), runnable).expect("the same");
