@@ -74,7 +74,13 @@ END
     let directories = BTreeMap::from_iter(all.split_whitespace().map(watch));
     let job = format!("{start}; mosctl containers --end > /dev/null");
     assert_eq!(in_project(&cluster, &job), "read\n");
-    let in_play = "../library/unread.py open/unread.json";
+    // Only whole jobs and tasks guess contents.
+    let guesses = !start.starts_with("WAY=ordinary");
+    let in_play = if guesses {
+        "../library/unread.py open/unread.json"
+    } else {
+        ""
+    };
     assert_eq!(kept(&cluster).trim_end(), in_play);
     // A private file would cross without being stored.
     let unread = std::iter::from_fn(|| reads.read_events().ok())

@@ -45,17 +45,19 @@ fn the_tasks_of_a_confined_job_have_its_rights() {
     }
     let said = printed(
         r#"mkdir w read; echo secret > secret; echo open > read/file; mv task w; cd w
-        export TRY='def attempt(path, mode="r"):
-    try: return open(path, mode).name and "may"
-    except PermissionError: return "denied"
-'
-        OPTIONS="--confine --allow-read ../read" job 'try() { X="$TRY$1" ./task; }
-            try "print(where, attempt("../secret"), attempt("../read/file"), attempt("made", "w"))"
-            try "print(where, attempt(os.environ["TMPDIR"] + "/own", "w"))"; ls made; ls $TMPDIR
-            try "print(where); sys.exit(3)"; echo $?
-            try "os.remove("made"); print(where, attempt("../read/new", "w"))"; ls . ../read'"#,
+        cat > cases <<'END'
+try() { X="def attempt(path, mode='r'):
+    try: return open(path, mode).name and 'may'
+    except PermissionError: return 'denied'
+$1" ./task; }
+try "print(where, attempt('../secret'), attempt('../read/file'), attempt('made', 'w'))"; ls made
+try "print(where, attempt('$TMPDIR/own', 'w'))"; ls $TMPDIR | grep own
+try "print(where); sys.exit(3)"; echo $?
+try "os.remove('made'); print(where, attempt('../read/new', 'w'))"; echo * ../read/*
+END
+        OPTIONS="--confine --allow-read ../read" job '. ./cases'"#,
     );
-    let expected = "there denied may may\nthere may\nmade\nown\nhome\n3\nhome denied\n.:\ntask\n\n../read:\nfile\n";
+    let expected = "there denied may may\nmade\nthere may\nown\nhome\n3\nhome denied\ncases task ../read/file\n";
     assert_eq!(said, expected);
 }
 
@@ -65,7 +67,8 @@ fn a_confined_job_gets_only_tasks_through_the_doors_of_its_supervisor() {
         return;
     }
     let said = printed(
-        r#"OPTIONS=--confine job 'X="print(where)" ./task
+        r#"mkdir w; mv task w; cd w; tools=$(dirname $(command -v mosps))
+        OPTIONS="--confine --allow-read $tools" job 'X="print(where)" ./task
             mosps --why $$ 2>&1 | grep -o "cannot use tools on itself"
             mosctl containers --end > /dev/null 2>&1; X="print(where)" ./task'"#,
     );
