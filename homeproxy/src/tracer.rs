@@ -40,11 +40,11 @@ mod table;
 mod tracee;
 mod watched_calls;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anyhow::Context;
+use foldhash::{HashMap, HashMapExt};
 use image::ImageError;
 use image::interrupted_calls::resume::Shortenings;
 use image::interrupted_calls::{self, Unfinished, wait_start};

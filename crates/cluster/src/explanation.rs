@@ -28,6 +28,7 @@ pub enum Why {
     InTransit,
     Bound,
     Tied,
+    UsesTcp,
     // The process, and its job.
     Waits,
     Drives,
@@ -111,6 +112,7 @@ impl Decision {
             Why::Stopped => "it is stopped",
             Why::InTransit => "it is moving, or about to",
             Why::Bound => "it needs this node at present",
+            Why::UsesTcp => "it has a TCP socket, so it stays at home under --tasks",
             Why::Tied => "it is too slow apart from the processes that share its memory",
             Why::Waits => "its program waits for a slot",
             Why::Drives => "it starts other processes, and waits for them",

@@ -1,7 +1,7 @@
 //! What keeps a process from the node that would be best for it. The slots get that as data.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cluster::explanation::Why;
 use image::process_state::shared_memory::sharers;
@@ -16,8 +16,10 @@ use crate::tracer::Core;
 
 fn has_tcp_socket(pid: i32) -> bool {
     let links = BTreeSet::from_iter(sys::proc_text::links(pid).map(|(_, link)| link));
-    sys::proc_text::tcp_sockets()
-        .any(|it| links.contains(Path::new(&format!("socket:[{}]", it.inode))))
+    let is_socket = |link: &PathBuf| link.as_os_str().as_encoded_bytes().starts_with(b"socket:");
+    links.iter().any(is_socket)
+        && sys::proc_text::tcp_sockets()
+            .any(|it| links.contains(Path::new(&format!("socket:[{}]", it.inode))))
 }
 
 impl Placement {
@@ -36,7 +38,7 @@ impl Placement {
             (core.is_tied(pid), Why::Tied),
             (
                 may_be_guest && core.deputy(pid).is_none() && has_tcp_socket(pid),
-                Why::Locked,
+                Why::UsesTcp,
             ),
         ];
         let obstacle = obstacles

@@ -4,9 +4,9 @@
 //! they had waited. So such waits are [observed](image::interrupted_calls::observed_waits) beforehand: just before a parent gets SIGCHLD, and
 //! periodically for the signals that come unannounced, such as SIGWINCH.
 
-use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use foldhash::HashMap;
 use image::process_state::rlimits;
 use nix::time::ClockId;
 
@@ -28,9 +28,12 @@ fn own_time() -> Duration {
 impl Tracer {
     /// Prepares for reaping a `child`, whereupon the kernel drops its CPU time and signals its parent.
     pub(super) fn before_reaping(&mut self, child: i32) {
-        if self.processes.get(child).is_some() {
+        if let Some(process) = self.processes.get(child) {
             self.job.ledger.sample_cpu_time(child);
-            self.observe_waits(kin::parent(child), THREADS_MAX);
+            let maker = process
+                .maker
+                .filter(|pid| self.processes.get(*pid).is_some());
+            self.observe_waits(maker.unwrap_or_else(|| kin::parent(child)), THREADS_MAX);
         }
     }
 
@@ -41,7 +44,7 @@ impl Tracer {
             .processes
             .pids()
             .filter(|pid| self.deputy(*pid).is_none());
-        let now = HashMap::<_, _>::from_iter(at_home.map(|pid| (pid, sys::process::cpu_time(pid))));
+        let now = HashMap::from_iter(at_home.map(|pid| (pid, sys::process::cpu_time(pid))));
         for (pid, used) in now
             .iter()
             .filter(|(pid, used)| before.get(pid) != Some(used))

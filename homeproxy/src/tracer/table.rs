@@ -20,12 +20,13 @@
 //! Not drawn: whatever fails leads back to `Home` or `Away`; an execve leads there, too, and may
 //! change sides; a process at home that begins to trace others is `Detaching`.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use foldhash::{HashMap, HashMapExt};
 use image::schema::MemorySettings;
 use reasons::Reason;
 use sys::ptrace::SignalInfo;
@@ -142,6 +143,8 @@ pub(super) struct Process {
     /// Ids of its threads.
     threads: BTreeSet<i32>,
     phase: Phase,
+    /// The process that has made it.
+    pub(super) maker: Option<i32>,
     /// Why it has come home last, if that was for a call.
     pub(super) bound: Option<Bound>,
     /// By how much its CLOCK_MONOTONIC is ahead of home's while it runs there.
@@ -177,6 +180,7 @@ impl Process {
         Process {
             threads: BTreeSet::new(),
             phase,
+            maker: None,
             bound: None,
             clock_lead: None,
             refused: RefusedInstructions::default(),

@@ -91,13 +91,13 @@ mod tests {
         });
         let [first, second] = [1, 2].map(|pid| guest(&mut client, pid));
         let header = open("/a.h");
-        let mut ask = client.answer(&first, &header).expect_err("a miss");
+        let ask = client.answer(&first, &header).expect_err("a miss");
         let forwarded = Forwarded {
             effect: Effect::Opens,
             named: Vec::new(),
             call: Some(&header),
         };
-        let ticket = client.begin(&first, forwarded, &mut ask);
+        let ticket = client.begin(&first, forwarded, &ask);
 
         let Ok(Answer::Pending(want, left)) = client.answer(&second, &header) else {
             panic!("the second miss does not wait");

@@ -114,7 +114,7 @@ impl Simulation {
             (Ok(Answer::Writable), Call::Write { fd, .. }) => client.write(caller, *fd, None, b"w"),
             (answer, _) => answer.map(drop),
         };
-        let Err(mut ask) = answer else {
+        let Err(ask) = answer else {
             self.hits.pipe_writes += usize::from(call == write(PIPE));
             process.known[at] += 1;
             return match call == write(PIPE) && process.knows_of_end {
@@ -133,7 +133,7 @@ impl Simulation {
             named,
             call: Some(&call),
         };
-        let ticket = client.begin(caller, forwarded, &mut ask);
+        let ticket = client.begin(caller, forwarded, &ask);
         let fence = client.sync(caller.table, Scope::Process);
         self.hits.overtaken += usize::from(fence.entry < client.logged());
         if fence.is_unsent {

@@ -508,7 +508,7 @@ impl World {
                 return Ok(Thread::Reads(call));
             }
             Ok(Answer::Pending(..)) => return Err("a lookup waits for itself".into()),
-            Err(mut ask) => {
+            Err(ask) => {
                 let (effect, named) = match call {
                     Call::Lookup {
                         query: Query::Open(_),
@@ -535,7 +535,7 @@ impl World {
                         named,
                         call: Some(&call),
                     },
-                    &mut ask,
+                    &ask,
                 );
                 return Ok(Thread::Requests {
                     call,
