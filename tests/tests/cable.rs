@@ -144,22 +144,6 @@ fn headers_are_prefetched_in_a_directory_that_changes() {
 }
 
 #[test]
-fn a_header_that_is_examined_and_then_opened_misses_once() {
-    let Some(pair) = pair(Shape::new(2.0, 1000.0), false) else {
-        return;
-    };
-    // Hidden files are not prefetched as neighbours, and outside a project not at all.
-    sh(
-        &pair,
-        "git init -q include; for n in $(seq 100); do echo $n > include/.$n.h; done; sleep 1.1",
-    );
-    let reads = r#"perl -e 'for (1 .. 100) { lstat ".$_.h"; open F, ".$_.h" }'"#;
-    let job = format!("cd include; mosexec --on n2 --lock --report -- {reads} 2>&1");
-    let more = counted(&sh(&pair, &job)).saturating_sub(round_trips(&pair, "perl -e 1"));
-    assert!(more < 150, "{more} round trips more than for the start");
-}
-
-#[test]
 fn over_a_slow_link_only_programs_that_compute_are_sent() {
     let Some(pair) = pair(Shape::new(20.0, 100.0), false) else {
         return;

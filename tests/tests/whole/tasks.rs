@@ -38,6 +38,7 @@ open(\"made\", \"w\").write(\"whole\"); os.write(5, b\"five\n\"); sys.exit(7)" L
     assert_eq!(said, "there ['./task'] 23 /a input\n7 whole\nfive\n143\n");
 }
 
+/// The first task pauses only if its host has been denied the secret.
 #[test]
 fn the_tasks_of_a_confined_job_have_its_rights() {
     if !homenode_tests::can_confine() {
@@ -47,17 +48,18 @@ fn the_tasks_of_a_confined_job_have_its_rights() {
         r#"mkdir w read; echo secret > secret; echo open > read/file; mv task w; cd w
         cat > cases <<'END'
 try() { X="def attempt(path, mode='r'):
-    try: return open(path, mode).name and 'may'
+    try: file = open(path, mode); mode == 'w' or file.read(); return 'may'
     except PermissionError: return 'denied'
 $1" ./task; }
-try "print(where, attempt('../secret'), attempt('../read/file'), attempt('made', 'w'))"; ls made
+try "attempt('../secret') == 'denied' and pause(); print(attempt('../secret'))"
+try "print(where, attempt('../read/file'), attempt('made', 'w'))"; ls made
 try "print(where, attempt('$TMPDIR/own', 'w'))"; ls $TMPDIR | grep own
 try "print(where); sys.exit(3)"; echo $?
 try "os.remove('made'); print(where, attempt('../read/new', 'w'))"; echo * ../read/*
 END
-        OPTIONS="--confine --allow-read ../read" job '. ./cases'"#,
+        OPTIONS="--confine --allow-read ../read" job '. ./cases' & meanwhile :"#,
     );
-    let expected = "there denied may may\nmade\nthere may\nown\nhome\n3\nhome denied\ncases task ../read/file\n";
+    let expected = "denied\nthere may may\nmade\nthere may\nown\nhome\n3\nhome denied\ncases task ../read/file\n";
     assert_eq!(said, expected);
 }
 
