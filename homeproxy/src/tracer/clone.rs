@@ -128,9 +128,6 @@ impl Tracer {
 
     pub(super) fn note_birth(&mut self, child: i32, parent: i32, node: u32) {
         let parent = self.process_of(parent);
-        if let Some(process) = self.processes.get_mut(child) {
-            process.maker = Some(parent);
-        }
         self.tell(Event::Born { pid: child, parent });
         self.job.accounts.born(child, parent);
         self.job.ledger.record(

@@ -28,12 +28,9 @@ fn own_time() -> Duration {
 impl Tracer {
     /// Prepares for reaping a `child`, whereupon the kernel drops its CPU time and signals its parent.
     pub(super) fn before_reaping(&mut self, child: i32) {
-        if let Some(process) = self.processes.get(child) {
+        if self.processes.get(child).is_some() {
             self.job.ledger.sample_cpu_time(child);
-            let maker = process
-                .maker
-                .filter(|pid| self.processes.get(*pid).is_some());
-            self.observe_waits(maker.unwrap_or_else(|| kin::parent(child)), THREADS_MAX);
+            self.observe_waits(kin::parent(child), THREADS_MAX);
         }
     }
 

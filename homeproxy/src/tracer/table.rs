@@ -143,8 +143,6 @@ pub(super) struct Process {
     /// Ids of its threads.
     threads: BTreeSet<i32>,
     phase: Phase,
-    /// The process that has made it.
-    pub(super) maker: Option<i32>,
     /// Why it has come home last, if that was for a call.
     pub(super) bound: Option<Bound>,
     /// By how much its CLOCK_MONOTONIC is ahead of home's while it runs there.
@@ -180,7 +178,6 @@ impl Process {
         Process {
             threads: BTreeSet::new(),
             phase,
-            maker: None,
             bound: None,
             clock_lead: None,
             refused: RefusedInstructions::default(),

@@ -1,4 +1,4 @@
-//! Content that this host has without home: its own files, what its guests have written, and its cache.
+//! Content that this host has without home: its own files, and its cache.
 //! Whatever is found is checked against its digest.
 
 use std::collections::HashMap;

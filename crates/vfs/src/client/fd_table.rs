@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use foldhash::HashMap;
 
 use super::caller::Heard;
-use super::fences::Deferred;
 use super::forwarded::InFlight;
 use super::log::Log;
 use super::observations::Observer;
@@ -106,7 +105,9 @@ pub(super) struct FdTable {
     pub(super) descriptions: HashMap<Key, Description>,
     pub(super) files: BTreeMap<Key, OpenFile>,
     last_key: Key,
-    pub(super) deferred: Deferred,
+    /// Counts its logged writes to pipes, which others can notice at once, and those that a reply has followed.
+    pub(super) pipe_writes: u64,
+    pub(super) confirmed_writes: u64,
     /// It has had shared memory.
     pub(super) hears_guests: bool,
     /// Calls for the deputy that are not logged yet.

@@ -6,14 +6,6 @@
 use super::fd_table::FdTable;
 use super::{Caller, Client, Isolation, TableId};
 
-/// Counts a process's logged writes to pipes, which others can notice at once.
-#[derive(Default)]
-pub(super) struct Deferred {
-    pub(super) count: u64,
-    /// The number of the last one that a reply has followed.
-    confirmed: u64,
-}
-
 /// The entries of the log that a request follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
@@ -30,7 +22,7 @@ pub struct Fence {
     pub entry: u64,
     /// Whether the log has to be sent for that.
     pub is_unsent: bool,
-    deferred: u64,
+    pipe_writes: u64,
 }
 
 impl FdTable {
@@ -47,12 +39,12 @@ impl Client {
     /// Logs the changes of a table, before a request.
     pub fn sync(&mut self, table: TableId, scope: Scope) -> Fence {
         let log = &mut self.shared.log;
-        let (mut entry, mut deferred) = (log.last(), 0);
+        let (mut entry, mut pipe_writes) = (log.last(), 0);
         if let Some(table) = self.tables.get_mut(&table) {
             table.log_changes(log);
             table.is_behind = false;
             self.shared.dirty.remove(&table.id);
-            deferred = table.deferred.count;
+            pipe_writes = table.pipe_writes;
             entry = match scope == Scope::Process && !table.hears_guests {
                 true => log.last_for(table.pid),
                 false => log.last(),
@@ -61,14 +53,14 @@ impl Client {
         Fence {
             entry,
             is_unsent: !log.has_sent(entry),
-            deferred,
+            pipe_writes,
         }
     }
 
     /// Records the reply to a request that has followed `fence`.
     pub fn confirm(&mut self, table: TableId, fence: Fence) {
         if let Some(table) = self.tables.get_mut(&table) {
-            table.deferred.confirmed = table.deferred.confirmed.max(fence.deferred);
+            table.confirmed_writes = table.confirmed_writes.max(fence.pipe_writes);
         }
     }
 
@@ -82,6 +74,6 @@ impl Client {
     /// Whether a process has logged a write to a pipe that no reply has followed.
     pub fn has_unconfirmed(&self, table: TableId) -> bool {
         let table = self.tables.get(&table);
-        table.is_some_and(|table| table.deferred.confirmed < table.deferred.count)
+        table.is_some_and(|table| table.confirmed_writes < table.pipe_writes)
     }
 }

@@ -105,21 +105,10 @@ impl FdTable {
         offset: Option<u64>,
         bytes: u64,
     ) -> Result<Answer, Ask> {
-        if caller.may_write && self.description(fd).is_some_and(|of| of.is_null) {
-            return Ok(Answer::Value(bytes as i64));
-        }
-        self.check_credit(caller, fd, offset, bytes)
-    }
-
-    fn check_credit(
-        &mut self,
-        caller: &Caller,
-        fd: i32,
-        offset: Option<u64>,
-        bytes: u64,
-    ) -> Result<Answer, Ask> {
         if !caller.may_write {
             return Err(Ask::default());
+        } else if self.description(fd).is_some_and(|of| of.is_null) {
+            return Ok(Answer::Value(bytes as i64));
         }
         let mut renewed = None;
         if let Some((file, description)) = self.use_file(fd)
@@ -184,7 +173,7 @@ impl Client {
             .tables
             .get_mut(&caller.table)
             .ok_or_else(Ask::default)?;
-        table.check_credit(caller, fd, offset, bytes)?;
+        table.offer_write(caller, fd, offset, bytes)?;
         table.touch(shared);
         table.report_observations(shared);
         let (pid, (file, _)) = (table.pid, table.use_file(fd).ok_or_else(Ask::default)?);
@@ -198,7 +187,7 @@ impl Client {
         shared.log.hurry(pid);
         shared.log.push_write((pid, credit.fd), file.kind, at, data);
         if file.kind == Opened::Pipe {
-            table.deferred.count += 1;
+            table.pipe_writes += 1;
             // Another thread may be waiting at home for the reader's answer, and sends no request that would take the log along.
             if !table.in_flight.is_empty() {
                 shared.log.send_now();
