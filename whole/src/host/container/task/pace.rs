@@ -27,12 +27,21 @@ pub(super) fn check_size(written: u64) -> Result<(), Dropped> {
     (written <= WRITTEN_BYTES_MAX).then_some(()).ok_or_else(why)
 }
 
+/// Whether a thread that was asleep waits for the replica or the supervisor, or has woken since. `read` returns its files.
+fn is_served(mut read: impl FnMut(&str) -> String) -> bool {
+    // `wchan` is 0 while the thread is on a run queue, as it often is on a busy host. A read of `syscall` waits for its removal.
+    let look = |_| match read("wchan") {
+        place if place != "0" => Some(OWN_WAITS.iter().any(|own| place.contains(own))),
+        _ => (read("syscall") == "running\n").then_some(true),
+    };
+    (0..3).find_map(look).unwrap_or(false)
+}
+
 /// Returns the state of a thread, unless it waits for something that the task has asked for.
 fn activity(thread: i32) -> Option<char> {
     let state = stat::field(thread, stat::Field::State)?;
-    let place = || proc_text::read(format!("/proc/{thread}/wchan")).unwrap_or_default();
-    let is_own = |place: String| OWN_WAITS.iter().any(|own| place.contains(own));
-    (matches!(state, 'R' | 'D') || state == 'S' && is_own(place())).then_some(state)
+    let read = |name: &str| proc_text::read(format!("/proc/{thread}/{name}")).unwrap_or_default();
+    (matches!(state, 'R' | 'D') || state == 'S' && is_served(read)).then_some(state)
 }
 
 impl Pace {
@@ -74,4 +83,14 @@ impl Pace {
         }
         check_size(written)
     }
+}
+
+#[test]
+fn a_thread_on_a_run_queue_is_not_taken_for_one_that_waits() {
+    let cases = ["0,running\n", "0,74,seccomp", "0,35,nanosleep", "0,,0,,0,"];
+    let served = cases.map(|case| {
+        let mut answers = case.split(',');
+        is_served(|_| answers.next().unwrap().to_owned())
+    });
+    assert_eq!(served, [true, true, false, false]);
 }
