@@ -55,7 +55,6 @@ pub(crate) fn of(job: &Job) -> Result<Listing, String> {
         daemon: cluster.and_then(|own| own.daemon.clone()),
         confined: job.confined.is_some(),
         places: job.setup.best,
-
         kept: job.setup.kept,
         nodes: job.setup.allowed.clone(),
         processes,

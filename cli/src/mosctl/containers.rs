@@ -27,11 +27,8 @@ pub(super) fn run(cli: &Cli, ends: bool, host: Option<&str>) -> anyhow::Result<(
         return print_json(&all);
     }
     let time = |seconds: u64| {
-        node::host_timeout::shown(Duration::from_secs(if seconds < 120 {
-            seconds
-        } else {
-            seconds / 60 * 60
-        }))
+        let unit = if seconds < 120 { 1 } else { 60 };
+        node::host_timeout::shown(Duration::from_secs(seconds / unit * unit))
     };
     let rows = all.iter().map(|Container { description, .. }| {
         let ends = match description.ends_in_s {

@@ -42,10 +42,8 @@ pub fn deserialize<'de, D: Deserializer<'de>>(value: D) -> Result<Vec<String>, D
 /// # Errors
 /// The variable or the configuration is wrong.
 pub fn listed() -> anyhow::Result<Vec<String>> {
-    if Client::connect()
-        .and_then(Client::status)
-        .is_ok_and(|status| status.nodes.len() > 1)
-    {
+    let status = Client::connect().and_then(Client::status);
+    if status.is_ok_and(|status| status.nodes.len() > 1) {
         return Ok(Vec::new());
     }
     configured()

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use cluster::link::Measurement;
 use node::api::daemon::Link;
 use node::at_once;
-use protocol::LaneError;
 use sys::thread::lock;
 
 use super::peers;
@@ -64,10 +63,6 @@ fn one(daemon: &Daemon, member: &Member) -> Link {
                 Ok(_) => {}
                 Err(error) => tracing::debug!("node {}: {error:#}", member.name),
             }
-        }
-        // It has taken the connection, and does not know the question.
-        Err(error) if matches!(error.downcast_ref(), Some(LaneError::Closed)) => {
-            link.version = Some("an older one".to_owned());
         }
         Err(error) => link.tcp_to = Err(format!("{error:#}")),
     }

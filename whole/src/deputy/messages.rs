@@ -11,9 +11,8 @@ use super::mirror::Mirror;
 use super::parts::Deputy;
 use super::state::jobs::Job;
 use super::{answers, fifos, network};
-use crate::shared::requests::Started;
-
 use crate::shared::clock;
+use crate::shared::requests::Started;
 use crate::shared::wire::{self, Flow, Question, StreamId, Ticket, ToHome, ToHost};
 
 /// Most bytes that wait for the link before the host is listened to again.

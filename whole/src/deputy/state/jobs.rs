@@ -43,7 +43,6 @@ impl Job {
         Job {
             work,
             stand_in,
-
             is_finished: false,
             ending: None,
             problems: Vec::new(),
