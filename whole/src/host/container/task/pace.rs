@@ -27,9 +27,9 @@ pub(super) fn check_size(written: u64) -> Result<(), Dropped> {
     (written <= WRITTEN_BYTES_MAX).then_some(()).ok_or_else(why)
 }
 
-/// Whether a thread that was asleep waits for the replica or the supervisor, or has woken since. `read` returns its files.
+/// Whether a sleeping thread waits for the replica or the supervisor, or has woken since. `read` returns its files.
 fn is_served(mut read: impl FnMut(&str) -> String) -> bool {
-    // `wchan` is 0 while the thread is on a run queue, as it often is on a busy host. A read of `syscall` waits for its removal.
+    // `wchan` is 0 while the thread is on a run queue. A read of `syscall` waits until it has left that, or runs.
     let look = |_| match read("wchan") {
         place if place != "0" => Some(OWN_WAITS.iter().any(|own| place.contains(own))),
         _ => (read("syscall") == "running\n").then_some(true),
