@@ -8,6 +8,7 @@
 //! | `table.rs` | aligned columns |
 //! | `top.rs` | `mostop`: nodes and processes on a terminal |
 #![forbid(unsafe_code)]
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
 mod detached;
 pub mod guests;
@@ -15,6 +16,7 @@ pub mod mosctl;
 pub mod mosmigrate;
 pub mod mosps;
 pub mod mostop;
+mod output;
 pub mod processes;
 pub mod table;
 pub mod top;

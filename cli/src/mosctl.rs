@@ -3,6 +3,9 @@
 //! | file | concept |
 //! |---|---|
 //! | `args.rs` | the command line |
+//! | `setup.rs` | the user's defaults |
+//! | `status.rs`, `kept.rs` | all that the user has on other machines |
+//! | `manuals.rs` | man pages and completions |
 //! | `join.rs` | making a cluster, inviting to it, joining it |
 //! | `own_addresses.rs` | addresses under which others may reach this machine |
 //! | `service.rs` | starting and ending the daemon |
@@ -20,13 +23,16 @@ mod doctor;
 mod drain;
 mod dump;
 mod join;
+mod kept;
+mod manuals;
 mod own_addresses;
 mod service;
+mod setup;
 mod show;
 mod ssh_list;
+mod status;
 mod there;
 
-use std::io::Write;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
@@ -35,6 +41,7 @@ use daemon::membership::shared_secret::SharedSecret;
 use daemon::state::State;
 use node::api::daemon::{Client, Cores, JOB_DAEMON, Reply, Request};
 
+use crate::output::{print, print_json, print_line};
 use args::{Cli, Verb};
 
 /// The command line, for the manual and the completions.
@@ -44,11 +51,14 @@ pub fn command() -> clap::Command {
 
 /// Runs the program, which has this `version`.
 pub fn main(version: &'static str) -> ExitCode {
+    if let Some(code) = daemon::ssh::assist() {
+        return code;
+    }
     let cli: Cli = crate::parse(version);
     match run(&cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("mosctl: {error:#}");
+            sys::say!("mosctl: {error:#}");
             ExitCode::FAILURE
         }
     }
@@ -77,16 +87,31 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
         Verb::Secret { file } => SharedSecret::make(file),
         Verb::Start => service::start(cli, &config),
         Verb::Stop => service::stop(cli, &config),
-        Verb::Status => show::status(cli, &client(cli, &config)?.status()?),
+        Verb::Setup { .. } => {
+            let (hosts, logins) =
+                ssh.context("name your server as you do to ssh: mosctl setup HOST")?;
+            setup::run(cli, &config, &hosts, &logins)
+        }
+        Verb::Config => setup::show(cli),
+        Verb::Status { hosts } => {
+            status::run(cli, client(cli, &config).and_then(Client::status), hosts)
+        }
+        Verb::Clean {
+            hosts,
+            lasting,
+            saved,
+        } => status::clean(cli, hosts, *lasting, *saved),
+        Verb::Completions { shell, program } => manuals::completions(*shell, program.as_deref()),
+        Verb::Man { program, to } => manuals::man(program.as_deref(), to.as_deref()),
         Verb::Nodes { names: true } => node_names(cli, &config),
         Verb::Nodes { .. } => show::nodes(cli, &client(cli, &config)?.status()?),
         Verb::Cores => cores(cli, &config),
-        Verb::Cache { clear } => show::cache(cli, &config, *clear, ssh.is_some()),
+        Verb::Cache { clear } => show::cache(cli, &config, *clear, &ssh_list::hosts(cli, &[])?),
         Verb::Containers { end, host } => containers::run(cli, *end, host.as_deref()),
-        Verb::There { remove, .. } => there::run(cli, ssh.as_ref(), remove),
+        Verb::There { remove, ssh } => there::run(cli, &ssh_list::hosts(cli, ssh)?, remove),
         Verb::Events { follow, lines, why } => show::events(cli, &config, *follow, *lines, *why),
         Verb::Dump { pid, from, lines } => dump::run(cli, *pid, from.as_deref(), (*lines).into()),
-        Verb::Doctor => doctor::run(cli, &config, ssh.as_ref()),
+        Verb::Doctor => doctor::run(cli, &config, ssh.as_ref().map(|(_, logins)| logins)),
         Verb::Web => show::web(client(cli, &config)?),
         Verb::Drain { wait: false, .. } => tell(Request::Drain { closed: true }),
         Verb::Drain { within, .. } => {
@@ -114,10 +139,7 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
 }
 
 fn node_names(cli: &Cli, config: &Config) -> anyhow::Result<()> {
-    let mut names = match cli.config {
-        Some(_) => Vec::new(),
-        None => node::ssh_hosts::listed()?,
-    };
+    let mut names = ssh_list::hosts(cli, &[])?;
     if names.is_empty() {
         let nodes = client(cli, config)?.status()?.nodes;
         names.extend(nodes.into_iter().map(|node| node.name));
@@ -125,7 +147,7 @@ fn node_names(cli: &Cli, config: &Config) -> anyhow::Result<()> {
     if cli.json {
         return print_json(&names);
     }
-    Ok(writeln!(std::io::stdout(), "{}", names.join("\n"))?)
+    print(names.join("\n") + "\n")
 }
 
 fn cores(cli: &Cli, config: &Config) -> anyhow::Result<()> {
@@ -144,9 +166,9 @@ fn revoke(cli: &Cli, daemon: Client, name: &str, with_admitted: bool) -> anyhow:
     })? {
         Reply::Revoked(revoked) if cli.json => print_json(&revoked)?,
         Reply::Revoked(revoked) if with_admitted => {
-            println!("nodes revoked: {}", revoked.nodes.join(", "))
+            print_line(format!("nodes revoked: {}", revoked.nodes.join(", ")))?
         }
-        Reply::Revoked(revoked) if !revoked.kept.is_empty() => eprintln!(
+        Reply::Revoked(revoked) if !revoked.kept.is_empty() => sys::say!(
             "These nodes have joined through {name}, and stay members: {}. To revoke them, too: mosctl revoke --with-admitted {name}",
             revoked.kept.join(", ")
         ),
@@ -158,7 +180,7 @@ fn revoke(cli: &Cli, daemon: Client, name: &str, with_admitted: bool) -> anyhow:
 fn bring() -> anyhow::Result<()> {
     let migrated = node::api::job::migrate_all("home")?;
     migrated.check("mosctl")?;
-    println!("processes migrated home: {}", migrated.moved.len());
+    print_line(format!("processes migrated home: {}", migrated.moved.len()))?;
     Ok(())
 }
 
@@ -180,9 +202,4 @@ fn client(cli: &Cli, config: &Config) -> anyhow::Result<Client> {
         None if ["HOMENODE_SOCKET", JOB_DAEMON].iter().any(|name| std::env::var_os(name).is_some()) => Client::connect(),
         None => Client::at(&config.socket).or_else(|_| Client::connect()),
     }
-}
-
-fn print_json(value: &impl serde::Serialize) -> anyhow::Result<()> {
-    println!("{}", serde_json::to_string_pretty(value)?);
-    Ok(())
 }

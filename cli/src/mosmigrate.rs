@@ -74,7 +74,7 @@ pub fn main(version: &'static str) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("migrate: {error:#}");
+            sys::say!("migrate: {error:#}");
             ExitCode::FAILURE
         }
     }

@@ -1,12 +1,11 @@
 //! `mosps`: shows the processes of mosexec jobs, where they run and why they stay.
 
-use std::io::{ErrorKind, Write};
 use std::process::ExitCode;
 
-use anyhow::Context;
 use clap::{Parser, ValueEnum};
 use node::api::daemon::Guest;
 
+use crate::output::print;
 use crate::processes::{Column, Names, Row, explain, listings, rows};
 use crate::table::aligned;
 use crate::{detached, guests};
@@ -55,7 +54,7 @@ pub fn main(version: &'static str) -> ExitCode {
         None => show(&args),
     };
     done.unwrap_or_else(|error| {
-        eprintln!("mosps: {error:#}");
+        sys::say!("mosps: {error:#}");
         ExitCode::FAILURE
     })
 }
@@ -101,7 +100,7 @@ fn show(args: &Args) -> anyhow::Result<ExitCode> {
         }
     }
     for failure in &failures {
-        eprintln!("mosps: {failure}");
+        sys::say!("mosps: {failure}");
     }
     Ok(ExitCode::from(u8::from(!failures.is_empty())))
 }
@@ -122,14 +121,6 @@ fn guests_table(guests: &[Guest]) -> String {
             "\nguests of other nodes:\n{}",
             aligned(&guests::COLUMNS, guests.iter().map(guests::texts))
         ),
-    }
-}
-
-/// An error is ignored if the reader has closed the pipe: it has read enough.
-fn print(text: &str) -> anyhow::Result<()> {
-    match std::io::stdout().lock().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error).context("print"),
-        _ => Ok(()),
     }
 }
 

@@ -15,7 +15,7 @@ pub fn main(version: &'static str) -> ExitCode {
     match top::run(crate::parse(version)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Fails if the terminal is gone: eprintln! would panic.
+            // Fails if the terminal is gone: sys::say! would panic.
             let _ = writeln!(std::io::stderr(), "mostop: {error:#}");
             ExitCode::FAILURE
         }

@@ -28,3 +28,11 @@ pub fn aligned(titles: &[(&str, bool)], cells: impl Iterator<Item = Vec<String>>
     }
     text
 }
+
+/// The same for columns that are all aligned to the left.
+pub fn of_texts<const N: usize>(
+    titles: [&str; N],
+    cells: impl Iterator<Item = [String; N]>,
+) -> String {
+    aligned(&titles.map(|title| (title, false)), cells.map(Vec::from))
+}

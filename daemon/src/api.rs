@@ -243,6 +243,7 @@ fn check(request: &Request, user: u32) -> anyhow::Result<()> {
         | Request::Cores { .. }
         | Request::FindRuntime { .. }
         | Request::Recovered { .. }
+        | Request::Died { .. }
         | Request::Report { .. } => Ok(()),
         _ => bail!("user {user} may not do this: ask root"),
     }
@@ -284,13 +285,7 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
     let may_see = |owner: u32| sees_all || owner == user;
     match request {
         Request::Status => Ok(Reply::Status(Box::new(status(daemon)?))),
-        Request::Cache { clear } if matches!(daemon.purpose, Purpose::SshHome(_)) => {
-            crate::hosting::cache::show_of_hosts(daemon, clear).map(Reply::Cache)
-        }
         Request::Cache { clear } => Ok(Reply::Cache(crate::hosting::cache::show(daemon, clear))),
-        Request::Lasting { unwanted } => {
-            crate::hosting::lasting::of_hosts(daemon, &unwanted).map(Reply::Lasting)
-        }
         Request::LastWords => Ok(Reply::LastWords(match &daemon.purpose {
             Purpose::SshHome(hosts) => hosts.last_words(),
             _ => Vec::new(),
@@ -343,6 +338,8 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
         }
         Request::Recovered { pid, node, lost_ms } => {
             daemon.id_of(&node).context("there is no such node")?;
+            // That is no move.
+            lock(&daemon.other_moves).set_ordered(pid, Some(daemon.me.node_id()));
             let lost = lost_ms as f64 / 1e3;
             daemon.counters.recoveries.add(1);
             daemon.counters.lost_ms.add(lost_ms);
@@ -350,6 +347,16 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
                 Some(user),
                 &format!("process {pid} has outlived node {node}, and repeats {lost:.1} s of work"),
             );
+            Ok(Reply::Done)
+        }
+        Request::Died { pids, node } => {
+            daemon.id_of(&node).context("there is no such node")?;
+            for pid in pids.iter().take(node::api::job::PROCESSES_MAX) {
+                daemon.event_of(
+                    Some(user),
+                    &format!("process {pid} has ended with node {node}"),
+                );
+            }
             Ok(Reply::Done)
         }
         Request::Drain { closed } => {

@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use serde::de::Error;
+use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 
 use node::api::paths::{socket, state};
@@ -66,16 +66,18 @@ pub struct Config {
     /// Seconds for which they wait for a silent host, as with `mosexec --host-timeout`.
     #[serde(deserialize_with = "host_timeout")]
     pub host_timeout: Option<u64>,
-    /// For how long a container of whole jobs waits for the next one. Only mosexec uses it.
-    #[serde(deserialize_with = "node::linger::deserialize")]
-    pub linger: Option<std::time::Duration>,
+    // The keys of `node::defaults`.
+    pub(crate) way: IgnoredAny,
+    pub(crate) ssh: IgnoredAny,
+    pub(crate) jobs: IgnoredAny,
+    pub(crate) linger: IgnoredAny,
+    pub(crate) or_home: IgnoredAny,
+    pub(crate) there: IgnoredAny,
+    pub(crate) bring: IgnoredAny,
     /// Nodes that only confined jobs may use; `*`: all.
     pub confine: Vec<String>,
     /// What confined jobs get. mosexec reads that itself.
     pub allow: Allow,
-    /// Hosts for `mosexec --jobs` and `--best` where there is no cluster. mosexec reads them itself.
-    #[serde(deserialize_with = "node::ssh_hosts::deserialize")]
-    pub ssh: Vec<String>,
     /// Further programs that `mosexec --jobs` tells its number. mosexec reads them itself.
     #[serde(deserialize_with = "node::tools::deserialize")]
     pub tool: Vec<node::tools::Tool>,
@@ -147,9 +149,14 @@ impl Default for Config {
             processor: None,
             survive: false,
             host_timeout: None,
-            linger: None,
+            way: IgnoredAny,
+            ssh: IgnoredAny,
+            jobs: IgnoredAny,
+            linger: IgnoredAny,
+            or_home: IgnoredAny,
+            there: IgnoredAny,
+            bring: IgnoredAny,
             confine: Vec::new(),
-            ssh: Vec::new(),
             tool: Vec::new(),
             allow: Allow::default(),
             guests: Guests::default(),
@@ -199,6 +206,7 @@ impl Config {
     pub fn parse(text: &str) -> anyhow::Result<Config> {
         let config = toml::from_str::<Config>(text);
         let mut config = config.map_err(|error| examples::explained(text, &error))?;
+        node::defaults::parse(text, "".as_ref(), false)?;
         for path in [&mut config.state, &mut config.socket]
             .into_iter()
             .chain(&mut config.secret)

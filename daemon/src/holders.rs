@@ -110,6 +110,9 @@ pub(crate) fn share(
     awaited: Awaited,
     linger: Duration,
 ) -> anyhow::Result<()> {
+    if let Purpose::SshHome(hosts) = &daemon.purpose {
+        hosts.await_first_job(|| lock(&daemon.holders.count).released.is_some());
+    }
     let (Purpose::SshHome(hosts), Some(_held)) = (&daemon.purpose, daemon.holders.hold_again())
     else {
         return api::tell(stream, Err("it has no logins to share"));

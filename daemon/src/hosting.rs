@@ -3,6 +3,5 @@
 pub(crate) mod cache;
 pub(crate) mod expel;
 pub(crate) mod guests;
-pub(crate) mod lasting;
 pub(crate) mod oom_guard;
 pub(crate) mod runtimes;

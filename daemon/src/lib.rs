@@ -17,6 +17,7 @@
 //! A daemon that ends takes no job with it: runtimes and home proxies have connections of their
 //! own. Only SIGTERM, which may announce the end of the machine, sends guests home first.
 #![forbid(unsafe_code)]
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
 mod api;
 mod balancing;

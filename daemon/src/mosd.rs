@@ -89,7 +89,7 @@ pub fn main(version: &'static str) -> ExitCode {
     match ended {
         Ok(status) => status,
         Err(error) => {
-            eprintln!("mosd: {error:#}");
+            sys::say!("mosd: {error:#}");
             ExitCode::FAILURE
         }
     }

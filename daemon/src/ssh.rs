@@ -23,7 +23,7 @@ use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 
 use crate::membership::identity::PublicKey;
-pub use command::assist;
+pub use command::{assist, run_script};
 
 /// What the two daemons say to each other.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -52,6 +52,7 @@ pub fn run(words: &[String]) -> anyhow::Result<()> {
         ["home", job] => home::run(&serde_json::from_str(job)?),
         ["check", digest, ref names @ ..] => bundle::check(digest, names),
         ["host", home, number] => host::run(key(home)?, number, host::Loss::Awaited),
+        ["sandbox", home, number] => host::run(key(home)?, number, host::Loss::Brief),
         ["step", home, number] => host::run(key(home)?, number, host::Loss::Final),
         ["resume", home, number] => host::resume(key(home)?, number),
         _ => bail!("this mode of mosd is for mosexec --ssh only"),

@@ -254,7 +254,10 @@ impl Job {
         let (setup, was_parallel) = (&self.setup, idle.is_some_and(|idle| idle.was_parallel));
         let idle = idle.filter(|_| !self.obstacles.explain_idle_hosts());
         let mut lines = self.ledger.finish_profile(setup.target, &name, idle);
-        if setup.shows_progress && !setup.report {
+        if setup.audience == node::progress::Audience::Terminal
+            && setup.cluster.is_some()
+            && !setup.report
+        {
             lines.extend(idle.and_then(|idle| idle.summary(&setup.command)));
         }
         if setup.names_obstacles() {

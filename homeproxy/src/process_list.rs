@@ -149,6 +149,7 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
     };
     let refused = stay.as_ref().and_then(|stay| stay.refused.as_ref());
     let why = why(job, seen, refused);
+    let is_silent = matches!(why, Some(Reason::NodeSilent(_)));
     let guest = deputy.filter(|of| job.takes_snapshots_on(&of.host));
     let exposed = guest.and_then(|deputy| deputy.recovery().exposure());
     let calls = deputy.map_or(0, |deputy| deputy.calls.load(Ordering::Relaxed));
@@ -161,7 +162,7 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
         pid,
         parent: home.parent,
         uid,
-        command: command(pid, &words),
+        command: node::api::job::command_line(&words, status::name(&stat).unwrap_or_default()),
         title: node::compilers::title(&words),
         directory: directory.map(|path| cut(&path.to_string_lossy())),
         last_move: last_move.map(|(from, to, at)| Move {
@@ -193,7 +194,8 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
         calls,
         traffic: deputy.map(|deputy| deputy.traffic().totals().traffic),
         nice: home.nice,
-        state: Some(home.state(abroad, seen.is_stopped)),
+        is_silent,
+        state: (!is_silent).then(|| home.state(abroad, seen.is_stopped)),
         threads: there.map_or(0, |usage| usage.threads),
         name: cut(status::name(&stat).unwrap_or_default()),
     })
@@ -201,10 +203,10 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
 
 /// Returns why the process cannot migrate, or not everywhere, or could not at the last attempt.
 fn why(job: &Job, seen: &Seen, refused: Option<&Reason>) -> Option<Reason> {
-    if let Some(Err(silent @ Reason::NodeSilent(_))) =
-        seen.deputy.as_ref().map(|deputy| deputy.host.check())
+    if let Some(host) = seen.deputy.as_ref().map(|deputy| &deputy.host)
+        && (host.bodies.are_overdue() || matches!(host.check(), Err(Reason::NodeSilent(_))))
     {
-        return Some(silent);
+        return Some(Reason::NodeSilent(host.name.clone()));
     }
     if let Some(bound) = &seen.bound {
         return Some(bound.clone());
@@ -239,18 +241,6 @@ fn why(job: &Job, seen: &Seen, refused: Option<&Reason>) -> Option<Reason> {
     }
 }
 
-/// Returns the arguments of process `pid`, which are these `words`, or its name if it has none. Bytes that are no text are
-/// replaced.
-fn command(pid: i32, words: &[u8]) -> String {
-    let words = words.strip_suffix(&[0]).unwrap_or(words);
-    if words.is_empty() {
-        let name = fs::read(format!("/proc/{pid}/comm")).unwrap_or_default();
-        return format!("[{}]", String::from_utf8_lossy(name.trim_ascii_end()));
-    }
-    let shown = &words[..words.len().min(TEXT_BYTES_MAX)];
-    cut(&String::from_utf8_lossy(shown).replace('\0', " "))
-}
-
 /// Cuts `text` to what a listing may have.
 fn cut(text: &str) -> String {
     text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
@@ -276,10 +266,7 @@ mod tests {
         let long = format!("a{}", "ä".repeat(TEXT_BYTES_MAX));
         assert_eq!(cut(&long).len(), TEXT_BYTES_MAX - 1);
         assert_eq!(cut("short"), "short");
-        let own = command(
-            std::process::id() as i32,
-            &fs::read("/proc/self/cmdline").unwrap(),
-        );
+        let own = node::api::job::command_line(&fs::read("/proc/self/cmdline").unwrap(), "");
         assert!(!own.is_empty() && own.len() <= TEXT_BYTES_MAX, "{own:?}");
         assert!(uptime() > 0.0);
     }

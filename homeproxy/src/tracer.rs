@@ -310,6 +310,7 @@ impl Tracer {
             }
             tracee.passing_stop = None;
             interrupted_calls::keep_endless(tid)?;
+            self.shortenings.stopped_by_signal(tid)?;
             self.resume(tid, Resume::Listen)?;
             // Whoever is to continue it may be waiting for it, as processes that share memory do.
             self.cancel_stop(pid, &Reason::Stopped);

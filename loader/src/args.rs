@@ -6,13 +6,16 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
-use anyhow::bail;
-use clap::Parser;
+use anyhow::{bail, ensure};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Parser};
 use nix::sys::signal::Signal;
 use node::api::daemon::{Client, Status};
 use node::api::job::{HOME_NODE, Kept};
 use node::api::job_setup::{COMMAND_BYTES_MAX, Cluster, JOBS_MAX};
 use node::api::{job_daemon, slurm};
+use node::defaults::{Defaults, Way};
+use node::progress::Audience;
 use node::resources::baseline::{self, Baseline, Features};
 
 /// Most nodes of a private cluster.
@@ -20,6 +23,8 @@ const NODES_MAX: u32 = 64;
 
 /// Headings of the help.
 const WHERE: &str = "Where it runs";
+const WHOLE: &str = "Options that imply --whole";
+const DEFAULTS: &str = "Without a default of `mosctl config`";
 const SAFETY: &str = "Safety";
 const CHECKPOINTS: &str = "Checkpoints";
 const DIAGNOSIS: &str = "Diagnosis";
@@ -47,6 +52,22 @@ const NOT_FOR_CONTAINERS: [&str; 18] = [
     "move_at",
     "later_min",
 ];
+/// The options that imply `--whole`.
+const OF_WHOLE: [&str; 11] = [
+    "there",
+    "bring",
+    "gpu",
+    "host_network",
+    "via",
+    "detach",
+    "attach",
+    "cancel",
+    "or_home",
+    "fetch",
+    "discard",
+];
+/// The options that choose a way. So does each option that the usual way refuses.
+const OF_WAY: [&str; 5] = ["whole", "tasks", "jobs", "on", "embedded"];
 /// Further ones for a whole job, which has one host.
 const NOT_FOR_WHOLE: [&str; 4] = ["slurm", "spare_home", "allowed", "timeline"];
 /// The same for tasks, whose job stays at home and chooses their hosts.
@@ -69,6 +90,7 @@ const OF_START: [&str; 8] = [
 
 const EXAMPLES: &str = "\
 Examples:
+  mosexec make                        as `mosctl setup bigbox` has chosen
   mosexec --whole --ssh bigbox make   run it all on a machine that has sshd
   mosexec --tasks make                run its compilers on all machines
   mosexec -j python3 pool.py          spread its workers, and move them
@@ -82,7 +104,8 @@ Exit status:
 
 Environment:
   HOMENODE_SSH names a command to use instead of ssh, with its options.
-  HOMENODE_SSH_HOSTS lists hosts for --whole, --tasks, -j, --best and --on where there is no cluster.
+  HOMENODE_SSH_HOSTS, HOMENODE_WAY and others set the defaults that `mosctl config` shows.
+  HOMENODE_HOST is set in a whole job, to the name of its host.
   HOMENODE_QUIET=1 is like --quiet.
   HOMENODE_LOG=call=debug logs every forwarded system call to standard error.";
 
@@ -91,7 +114,8 @@ Environment:
 #[command(name = "mosexec", version, long_about = None)]
 #[command(after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{STATUS_AND_ENVIRONMENT}"))]
 #[command(group = clap::ArgGroup::new("checkpoint_when").multiple(true))]
-#[command(group = clap::ArgGroup::new("lingering").args(["jobs", "whole", "tasks"]).multiple(true))]
+#[command(group = clap::ArgGroup::new("of_whole").args(OF_WHOLE).multiple(true).conflicts_with("tasks")
+    .conflicts_with_all(NOT_FOR_CONTAINERS).conflicts_with_all(NOT_FOR_WHOLE))]
 pub(crate) struct Args {
     /// Spread builds and pools over all cores, or N
     #[arg(short, long, value_name = "N", require_equals = true, conflicts_with_all = ["home", "restart"])]
@@ -105,52 +129,64 @@ pub(crate) struct Args {
     pub(crate) tasks: bool,
     /// How long an ssh login of -j, or a container of --whole or --tasks, waits for the next job, such as 0, 90s or 2h
     /// [default: 10m]
-    #[arg(long, value_name = "TIME", requires = "lingering", value_parser = node::linger::parse)]
+    #[arg(long, value_name = "TIME", value_parser = node::linger::parse)]
     #[arg(help_heading = WHERE, hide_short_help = true)]
     pub(crate) linger: Option<std::time::Duration>,
-    /// With --whole: show a directory of the host at PATH; a relative PATH alone gets a lasting one
-    #[arg(long, value_name = "PATH[=HOST_PATH]", requires = "whole", conflicts_with_all = ["fetch", "discard"])]
-    #[arg(value_hint = clap::ValueHint::DirPath, help_heading = WHERE, hide_short_help = true)]
+    /// Show a directory of the host at PATH; a relative PATH alone gets a lasting one
+    #[arg(long, value_name = "PATH[=HOST_PATH]", conflicts_with_all = ["fetch", "discard"])]
+    #[arg(value_hint = clap::ValueHint::DirPath, help_heading = WHOLE, hide_short_help = true)]
     pub(crate) there: Vec<String>,
-    /// With --whole: at the job's end, copy these files of such a directory to this machine
-    #[arg(long, value_name = "PATTERN", requires = "whole", conflicts_with_all = ["fetch", "discard"])]
-    #[arg(value_hint = clap::ValueHint::AnyPath, help_heading = WHERE, hide_short_help = true)]
+    /// At the job's end, copy these files of such a directory to this machine
+    #[arg(long, value_name = "PATTERN", conflicts_with_all = ["fetch", "discard"])]
+    #[arg(value_hint = clap::ValueHint::AnyPath, help_heading = WHOLE, hide_short_help = true)]
     pub(crate) bring: Vec<String>,
-    /// With --whole: give the job the host's GPUs
-    #[arg(long, requires = "whole", help_heading = WHERE, hide_short_help = true)]
+    /// Give the job the host's GPUs
+    #[arg(long, help_heading = WHOLE, hide_short_help = true)]
     pub(crate) gpu: bool,
-    /// With --whole: use the host's network instead of this machine's
-    #[arg(long, requires = "whole", conflicts_with = "confine", help_heading = WHERE, hide_short_help = true)]
+    /// Use the host's network instead of this machine's
+    #[arg(long, conflicts_with = "confine", help_heading = WHOLE, hide_short_help = true)]
     pub(crate) host_network: bool,
-    /// With --whole --ssh HOST: start behind this command of the host, such as 'srun -c8'
-    #[arg(long, value_name = "COMMAND", requires_all = ["whole", "ssh"], value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    #[arg(help_heading = WHERE, hide_short_help = true)]
+    /// Start behind this command of the host, such as 'srun -c8'
+    #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(help_heading = WHOLE, hide_short_help = true)]
     pub(crate) via: Option<String>,
-    /// With --whole: return at once, and let the job run on under this name, whatever becomes of this machine
-    #[arg(long, value_name = "NAME", requires = "whole", value_parser = whole::check_name)]
-    #[arg(conflicts_with_all = NOT_FOR_DETACHED, help_heading = WHERE, hide_short_help = true)]
+    /// Return at once, and let the job run on under this name, whatever becomes of this machine
+    #[arg(long, value_name = "NAME", value_parser = whole::check_name)]
+    #[arg(conflicts_with_all = NOT_FOR_DETACHED, help_heading = WHOLE, hide_short_help = true)]
     pub(crate) detach: Option<String>,
-    /// With --whole: show the output of that job, bring its files, and end with its status; Ctrl-C leaves it running
-    #[arg(long, value_name = "NAME", requires = "whole", value_parser = whole::check_name)]
+    /// Show the output of that job, bring its files, and end with its status; Ctrl-C leaves it running
+    #[arg(long, value_name = "NAME", value_parser = whole::check_name)]
     #[arg(conflicts_with_all = NOT_FOR_DETACHED, conflicts_with_all = OF_START)]
-    #[arg(help_heading = WHERE, hide_short_help = true)]
+    #[arg(help_heading = WHOLE, hide_short_help = true)]
     pub(crate) attach: Option<String>,
     /// The same, after ending the job
-    #[arg(long, value_name = "NAME", requires = "whole", value_parser = whole::check_name, conflicts_with = "attach")]
+    #[arg(long, value_name = "NAME", value_parser = whole::check_name, conflicts_with = "attach")]
     #[arg(conflicts_with_all = NOT_FOR_DETACHED, conflicts_with_all = OF_START)]
-    #[arg(help_heading = WHERE, hide_short_help = true)]
+    #[arg(help_heading = WHOLE, hide_short_help = true)]
     pub(crate) cancel: Option<String>,
-    /// With --whole: run here if no host takes the job
-    #[arg(long, requires = "whole", conflicts_with_all = ["confine", "fetch", "discard"])]
-    #[arg(help_heading = WHERE, hide_short_help = true)]
+    /// Run here if no host takes the job
+    #[arg(long, conflicts_with_all = ["confine", "fetch", "discard"])]
+    #[arg(help_heading = WHOLE, hide_short_help = true)]
     pub(crate) or_home: bool,
-    /// With --whole: get the changes of files that the host has kept after a failure
-    #[arg(long, requires = "whole", conflicts_with_all = ["command", "discard"])]
-    #[arg(help_heading = WHERE, hide_short_help = true)]
+    /// Get the changes of files that the host has kept after a failure
+    #[arg(long, conflicts_with_all = ["command", "discard"])]
+    #[arg(help_heading = WHOLE, hide_short_help = true)]
     fetch: bool,
     /// Drop those changes instead
-    #[arg(long, requires = "whole", conflicts_with = "command", help_heading = WHERE, hide_short_help = true)]
+    #[arg(long, conflicts_with = "command", help_heading = WHOLE, hide_short_help = true)]
     discard: bool,
+    /// Add no -j
+    #[arg(long, conflicts_with = "jobs", help_heading = DEFAULTS, hide_short_help = true)]
+    no_jobs: bool,
+    /// Fail if no host takes the job
+    #[arg(long, conflicts_with = "or_home", help_heading = DEFAULTS, hide_short_help = true)]
+    pub(crate) no_or_home: bool,
+    /// Show only the directories of --there
+    #[arg(long, help_heading = DEFAULTS, hide_short_help = true)]
+    pub(crate) no_there: bool,
+    /// Copy only the files of --bring
+    #[arg(long, help_heading = DEFAULTS, hide_short_help = true)]
+    pub(crate) no_bring: bool,
     /// Start each program on the node where it finishes soonest
     #[arg(long, help_heading = WHERE, hide_short_help = true)]
     best: bool,
@@ -297,9 +333,59 @@ pub(crate) struct Args {
         hide_short_help = true
     )]
     pub(crate) command: Vec<OsString>,
+    #[arg(skip)]
+    pub(crate) defaults: Defaults,
 }
 
 impl Args {
+    /// Completes the options that were `typed` by those that they imply, and by the defaults.
+    ///
+    /// # Errors
+    /// A variable or a file is wrong, or an option needs another way.
+    pub(crate) fn complete(
+        &mut self,
+        typed: &ArgMatches,
+        is_within_job: bool,
+    ) -> anyhow::Result<()> {
+        let has_any = |ids: &[&str]| {
+            ids.iter()
+                .any(|id| typed.value_source(id) == Some(ValueSource::CommandLine))
+        };
+        self.whole |= has_any(&OF_WHOLE);
+        let has_way = self.whole || has_any(&OF_WAY) || has_any(&NOT_FOR_CONTAINERS);
+        if !is_within_job && (!has_way || self.whole || self.tasks || self.jobs.is_some()) {
+            let directory = std::env::current_dir()
+                .ok()
+                .filter(|_| !self.command.is_empty());
+            self.defaults = match Defaults::read(directory.as_deref()) {
+                // A job of -j says what is wrong when it looks for hosts, and does without.
+                Err(_) if has_way && !self.whole && !self.tasks => Defaults::default(),
+                read => read?,
+            };
+        }
+        if !has_way && !is_within_job {
+            // A misspelt key would leave the command at home.
+            node::config_file::read_if_visible(daemon::config::Config::parse)?;
+            match self.defaults.way() {
+                Way::Whole => self.whole = !has_any(&NOT_FOR_WHOLE),
+                Way::Tasks => self.tasks = true,
+                Way::Jobs => self.jobs = (!self.no_jobs).then(|| self.defaults.jobs().flatten()),
+                Way::Home => {}
+            }
+        }
+        if (self.whole || self.tasks) && !self.no_jobs {
+            self.jobs = self.jobs.or(self.defaults.jobs());
+        }
+        if self.tasks {
+            self.jobs.get_or_insert(None);
+        }
+        ensure!(
+            self.linger.is_none() || self.whole || self.jobs.is_some() || is_within_job,
+            "--linger needs --whole, --tasks or -j: add one of them"
+        );
+        Ok(())
+    }
+
     /// Nodes there are.
     pub(crate) fn nodes(&self) -> u32 {
         self.embedded.unwrap_or(1)
@@ -392,16 +478,18 @@ impl Args {
     }
 
     /// Returns for how long a container waits for the next job.
-    pub(crate) fn linger(&self) -> anyhow::Result<std::time::Duration> {
+    pub(crate) fn linger(&self) -> std::time::Duration {
         let of_allocation = self.via.as_ref().map(|_| std::time::Duration::ZERO);
-        self.linger
-            .or(of_allocation)
-            .map_or_else(node::linger::of_user, Ok)
+        (self.linger.or(of_allocation)).unwrap_or(self.defaults.linger())
     }
 
-    /// Whether the user is told of long waits and idle hosts.
-    pub(crate) fn shows_progress(&self) -> bool {
-        !self.is_quiet() && std::io::stderr().is_terminal()
+    /// Returns who is told of long waits.
+    pub(crate) fn audience(&self) -> Audience {
+        match std::io::stderr().is_terminal() {
+            _ if self.is_quiet() => Audience::Nobody,
+            true => Audience::Terminal,
+            false => Audience::Log,
+        }
     }
 
     /// Whether the user wants no hints.
@@ -500,12 +588,14 @@ impl Args {
     fn hint_at_ways(&self) {
         let has_reason = self.best() || self.tasks || self.home || self.confine || self.survive;
         let saves = self.checkpoint.is_some() || self.restart.is_some();
-        if self.shows_progress()
+        if self.audience() == Audience::Terminal
             && !has_reason
             && !saves
             && node::ssh_hosts::listed().is_ok_and(|hosts| !hosts.is_empty())
         {
-            eprintln!("mosexec: the command runs here: --whole, --tasks and -j use your ssh hosts");
+            sys::say!(
+                "mosexec: the command runs here: --whole, --tasks and -j use your ssh hosts, and `mosctl setup` chooses one of them"
+            );
         }
     }
 
@@ -538,7 +628,7 @@ impl Args {
         let withheld = baseline.withheld(&nodes);
         let names = baseline::names(Features(withheld.0 & own.0)).join(", ");
         if self.verbose > 0 && !names.is_empty() {
-            eprintln!("mosexec: CPU features hidden from programs: {names}");
+            sys::say!("mosexec: CPU features hidden from programs: {names}");
         }
         withheld
     }

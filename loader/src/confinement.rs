@@ -22,7 +22,7 @@ const SOCKET: i32 = 3;
 pub(crate) fn working_directory() -> anyhow::Result<Grant> {
     let here = grants::of(".".as_ref(), Right::All)?;
     if std::env::var_os("HOME").is_some_and(|home| Path::new(&home).starts_with(&here.0)) {
-        eprintln!(
+        sys::say!(
             "mosexec: --confine lets the job write all of {}, your keys and start-up files too: change to a directory below",
             here.0.display()
         );

@@ -42,27 +42,22 @@ pub(crate) fn join(args: &Args) -> anyhow::Result<Option<Held>> {
         awaited,
         via: None,
         needs_guests: true,
-        shows_progress: args.shows_progress(),
+        audience: args.audience(),
     };
     let held = match args.jobs {
-        // The daemon reports what is wrong with the configuration.
-        Some(_) => login.shared(
-            args.linger
-                .or_else(|| node::linger::of_user().ok())
-                .unwrap_or_default(),
-        )?,
+        Some(_) => login.shared(args.linger())?,
         None => login.private()?,
     };
     held.warnings
         .iter()
-        .for_each(|warning| eprintln!("mosexec: {warning}"));
+        .for_each(|warning| sys::say!("mosexec: {warning}"));
     Ok(Some(held))
 }
 
 /// A list that cannot be read is like one whose hosts fail: the job does without.
 fn listed_hosts() -> Vec<String> {
     node::ssh_hosts::listed()
-        .inspect_err(|error| eprintln!("mosexec: no ssh host is used: {error:#}"))
+        .inspect_err(|error| sys::say!("mosexec: no ssh host is used: {error:#}"))
         .unwrap_or_default()
 }
 

@@ -52,7 +52,7 @@ pub(crate) fn begin(number: Option<u32>) -> Jobs {
     )]);
     forget_closed_jobserver();
     let tools = node::tools::of_user()
-        .inspect_err(|error| eprintln!("mosexec: -j knows only its built-in tools: {error:#}"));
+        .inspect_err(|error| sys::say!("mosexec: -j knows only its built-in tools: {error:#}"));
     Jobs {
         number,
         tools: tools.unwrap_or_default(),
@@ -60,11 +60,14 @@ pub(crate) fn begin(number: Option<u32>) -> Jobs {
 }
 
 /// The same within another job, whose home proxy reads the variable.
-pub(crate) fn join(number: Option<u32>) {
+pub(crate) fn join(number: Option<u32>, is_implied: bool) {
     if std::env::var_os(JOBS_VARIABLE).is_none() {
-        return eprintln!(
-            "mosexec: -j has no effect within a job that lacks it: give it to the outer mosexec"
-        );
+        if !is_implied {
+            sys::say!(
+                "mosexec: -j has no effect within a job that lacks it: give it to the outer mosexec"
+            );
+        }
+        return;
     }
     forget_closed_jobserver();
     if let Some(number) = number {

@@ -5,6 +5,7 @@
 //! Homenode itself failed, 126 when the command cannot be executed, 127 when
 //! it is not found.
 #![forbid(unsafe_code)]
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
 mod args;
 mod confinement;
@@ -43,20 +44,21 @@ pub fn main(version: &'static str) -> ! {
     whole_job::serve_if_deputy()
         .or_else(whole_job::serve_if_of_proxy)
         .inspect(|code| exit(*code));
-    let mut args = command()
+    let (mut args, typed) = command()
         .version(version)
         .try_get_matches_from(jobs::respell(std::env::args_os().collect()))
-        .and_then(|matches| Args::from_arg_matches(&matches))
+        .and_then(|typed| Ok((Args::from_arg_matches(&typed)?, typed)))
         .unwrap_or_else(|error| {
             // Help and version are no failure.
             let _ = error.print();
             exit(if error.use_stderr() { FAILED } else { 0 })
         });
-    if args.tasks {
-        args.jobs.get_or_insert(None);
+    if let Err(error) = args.complete(&typed, proxy::is_within_ordinary_job()) {
+        sys::say!("mosexec: {error:#}");
+        exit(FAILED);
     }
     if args.whole && (args.command.is_empty() || args.detach.is_some() || !whole::is_within()) {
-        match whole_job::run(&args).inspect_err(|error| eprintln!("mosexec: {error:#}")) {
+        match whole_job::run(&args).inspect_err(|error| sys::say!("mosexec: {error:#}")) {
             Ok(whole::Ran::There(code)) => exit(code),
             Ok(whole::Ran::Not) => execute(args.command),
             Err(_) => exit(FAILED),
@@ -73,7 +75,7 @@ pub fn main(version: &'static str) -> ! {
         false => started.or_else(unless_exhausted),
     };
     let withheld = started.unwrap_or_else(|error| {
-        eprintln!("mosexec: {error:#}");
+        sys::say!("mosexec: {error:#}");
         exit(FAILED);
     });
     let variables = baseline::variables(withheld, |name| std::env::var(name).ok());
@@ -90,7 +92,7 @@ fn execute(command: Vec<std::ffi::OsString>) -> ! {
         .collect();
     sys::inherited::restore();
     let error = sys::exec::replace(&command);
-    eprintln!("mosexec: {name}: {}", message(&error));
+    sys::say!("mosexec: {name}: {}", message(&error));
     let missing = error.raw_os_error() == Some(libc::ENOENT);
     exit(if missing { NOT_FOUND } else { CANNOT_EXECUTE });
 }
@@ -114,7 +116,7 @@ fn restart(args: &mut Args, path: &Path) -> anyhow::Result<Features> {
             checkpoint.processes.len() == 1 && checkpoint.zombies.is_empty(),
             "restart from {path}: its processes need their pids, and so a pid namespace: {why:#}"
         );
-        eprintln!(
+        sys::say!(
             "mosexec: restart from {path} with new ids and the clocks of this machine: {why:#}"
         );
     }
@@ -129,7 +131,7 @@ fn check_processor(args: &Args, saved: &[String]) -> Result<(), String> {
         &here,
     )?;
     if sys::processor::agrees(saved, &here).is_err() {
-        eprintln!(
+        sys::say!(
             "mosexec: this processor lacks LZCNT or TZCNT, and executes them as other instructions: if the job uses them in spite \
              of --processor, its results are wrong"
         );

@@ -36,12 +36,12 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
             "mosexec --confine, --restart and --checkpoint work only outside of a job of mosexec: start them there"
         );
         if args.is_profiled() {
-            eprintln!(
+            sys::say!(
                 "mosexec: no report and no timeline of a command within another job: ask the outer mosexec for them"
             );
         }
         if let Some(number) = args.jobs {
-            jobs::join(number);
+            jobs::join(number, args.tasks);
         }
         return Ok(args.withheld(None));
     }
@@ -68,7 +68,7 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
     }
     let is_sent_away = cluster.is_some() && node != HOME_NODE && !args.best();
     if std::process::id() == 1 && is_sent_away && !args.is_quiet() {
-        eprintln!("mosexec: {}", node::lacks::PROCESS_ONE);
+        sys::say!("mosexec: {}", node::lacks::PROCESS_ONE);
     }
     let log = std::env::var("HOMENODE_LOG")
         .ok()
@@ -85,7 +85,7 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         node: args.jobs.map_or(node, |_| HOME_NODE),
         nodes: args.nodes(),
         memory_per_node: args.memory_per_node,
-        shows_progress: cluster.is_some() && args.shows_progress(),
+        audience: args.audience(),
         quiet: args.is_quiet(),
         waited_us: began.elapsed().as_micros() as u64,
         cluster,
@@ -93,11 +93,9 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         spares_home,
         first_reason: None,
         jobs: args.jobs.map(jobs::begin),
-        tasks: args
-            .tasks
-            .then(|| args.linger())
-            .transpose()?
-            .map(|linger| Tasks { linger }),
+        tasks: args.tasks.then(|| Tasks {
+            linger: args.linger(),
+        }),
         kept: args.kept(),
         allowed: args.allowed(),
         shuffle_ms: args.shuffle,
@@ -166,7 +164,7 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
             // The command needs nothing of it there.
             Some(why) if args.home && !args.confine => {
                 if args.verbose > 0 || args.stats.is_some() || args.is_profiled() {
-                    eprintln!("mosexec: runs without Homenode: {why}");
+                    sys::say!("mosexec: runs without Homenode: {why}");
                 }
                 Ok(withheld)
             }
@@ -202,9 +200,9 @@ fn warn_if_alone(args: &Args, cluster: Option<&Cluster>) {
             _ => return,
         },
         _ if node::api::slurm::job().is_some() => "add --slurm for the nodes of this Slurm job",
-        _ => "list hosts in HOMENODE_SSH_HOSTS, or make a cluster with `mosctl init`",
+        _ => "name your server with `mosctl setup HOST`, or make a cluster with `mosctl init`",
     };
-    eprintln!("mosexec: no other node can be used, so the command runs here: {remedy}");
+    sys::say!("mosexec: no other node can be used, so the command runs here: {remedy}");
 }
 
 /// Whether this process belongs to a job, or has another tracer.

@@ -3,9 +3,8 @@
 use anyhow::{Context, ensure};
 use node::api::job_setup::{Confined, Right};
 use node::api::task::{self, Role};
-use node::project::{self, Project};
 use node::{bring, there};
-use whole::{Borrowed, Ran, Wanted, Work};
+use whole::{Borrowed, Ran, Wanted};
 
 use crate::args::Args;
 use crate::{confinement, proxy};
@@ -16,21 +15,32 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Ran> {
         !proxy::is_within_ordinary_job() && !whole::is_within(),
         "mosexec --whole works only outside of a job of mosexec: start it there"
     );
-    let wanted = args.host_of_whole()?;
+    let wanted = match args.host_of_whole()? {
+        Wanted::Usual if args.via.is_some() => Wanted::Ssh(args.defaults.hosts()),
+        wanted => wanted,
+    };
     ensure!(
         args.via.is_none() || matches!(&wanted, Wanted::Ssh(hosts) if hosts.len() == 1),
         "--via needs one host, on which its command runs: name only that with --ssh"
     );
-    let project = match (args.work(), std::env::current_dir()) {
-        (Work::Command, Ok(directory)) if !args.command.is_empty() => project::read(&directory)?,
-        _ => Project::default(),
-    };
-    let directories = there::arrange([there::parse(&args.there)?, project.there].concat())?;
+    let (defaults, starts_command) = (&args.defaults, !args.command.is_empty());
+    let mut directories = Vec::new();
+    for value in &args.there {
+        directories
+            .extend(there::parse(value, ".".as_ref()).with_context(|| format!("--there {value}"))?);
+    }
+    if starts_command && !args.no_there {
+        directories.extend(defaults.there()?);
+    }
+    let directories = there::arrange(directories)?;
     let typed = args.bring.iter().map(|text| {
         let wanted = bring::Wanted::parse(text, &std::env::current_dir()?, true);
         wanted.with_context(|| format!("--bring {text}"))
     });
-    let bring = (typed.chain(project.bring.into_iter().map(Ok)))
+    let usual = (starts_command && !args.no_bring)
+        .then(|| defaults.bring())
+        .transpose()?;
+    let bring = (typed.chain(usual.into_iter().flatten().map(Ok)))
         .map(|wanted| wanted?.resolve(&directories))
         .collect::<anyhow::Result<Vec<_>>>()?;
     ensure!(
@@ -48,7 +58,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Ran> {
             network: args.host_network,
         },
         // At home nothing would confine the job.
-        or_home: args.or_home || project.or_home && !args.confine && args.detach.is_none(),
+        or_home: args.or_home
+            || defaults.or_home()
+                && starts_command
+                && !args.no_or_home
+                && !args.confine
+                && args.detach.is_none(),
         work: args.work(),
         timeout_s: args.host_timeout,
         confined: args.confine.then(|| confined(args)).transpose()?,
@@ -56,11 +71,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Ran> {
         environment: std::env::vars_os().collect(),
         wanted,
         programs: proxy::programs()?,
-        linger: args.linger()?,
+        linger: args.linger(),
         jobs: args.jobs,
         verbose: args.verbose,
         is_quiet: args.is_quiet(),
-        shows_progress: args.shows_progress(),
+        audience: args.audience(),
         report: args.report,
         stats: args.stats.clone(),
     };
@@ -93,7 +108,7 @@ pub(crate) fn serve_if_deputy() -> Option<i32> {
     };
     Some(
         served
-            .inspect_err(|error| eprintln!("{error:#}"))
+            .inspect_err(|error| sys::say!("{error:#}"))
             .map_or(1, |()| 0),
     )
 }
@@ -109,7 +124,7 @@ pub(crate) fn serve_if_of_proxy() -> Option<i32> {
         });
     Some(
         served
-            .inspect_err(|error| eprintln!("mosexec: {error:#}"))
+            .inspect_err(|error| sys::say!("mosexec: {error:#}"))
             .unwrap_or(crate::FAILED),
     )
 }

@@ -116,7 +116,7 @@ pub fn main() -> ExitCode {
     match run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("{error:#}");
+            sys::say!("{error:#}");
             ExitCode::FAILURE
         }
     }

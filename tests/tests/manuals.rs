@@ -19,7 +19,7 @@ fn bash(nodes: u8, script: &str) -> String {
 #[test]
 fn the_manuals_describe_every_option() {
     // In roff an option is a line between `.TP` and its text.
-    let script = r#"homenode-manuals . && cat man/man1/*.1 | grep . | grep -A2 '^\.TP' | grep -A1 '^\\fB\\-' > options
+    let script = r#"mosctl man --to man/man1 && cat man/man1/*.1 | grep . | grep -A2 '^\.TP' | grep -A1 '^\\fB\\-' > options
         grep -c '^\.' options; grep -A1 'fB\\-\\-slurm' man/man1/mosexec.1 | tail -n 1"#;
     assert_eq!(
         bash(1, script),
@@ -32,8 +32,7 @@ fn bash_completes_commands_and_nodes() {
     if !Path::new("/usr/share/bash-completion/bash_completion").exists() {
         return eprintln!("NOT RUN: it needs bash-completion");
     }
-    let script = r#"homenode-manuals . && . /usr/share/bash-completion/bash_completion
-        for file in bash-completion/completions/*; do . $file; done
+    let script = r#". /usr/share/bash-completion/bash_completion; . <(mosctl completions bash)
         tab() {
             COMP_WORDS=("$@") COMP_CWORD=$(($# - 1)) COMP_LINE=$* COMPREPLY=(); COMP_POINT=${#COMP_LINE}
             $(complete -p $1 | grep -o ' _[a-z_]*') $1 "${@: -1}" "${@: -2:1}" 2> /dev/null; echo $(printf '%s\n' "${COMPREPLY[@]}" | sort -u)

@@ -68,8 +68,8 @@ pub struct Options {
     pub verbose: u8,
     /// Whether hints are left out.
     pub is_quiet: bool,
-    /// Whether long waits are shown.
-    pub shows_progress: bool,
+    /// Who is told of long waits.
+    pub audience: node::progress::Audience,
     /// Whether a report is printed at the end.
     pub report: bool,
     /// The file for statistics; `-` is standard error.
@@ -96,7 +96,7 @@ impl Options {
             jobs: None,
             verbose: 0,
             is_quiet: false,
-            shows_progress: false,
+            audience: Default::default(),
             report: false,
             stats: None,
         }
@@ -128,7 +128,7 @@ pub fn run(options: &Options) -> anyhow::Result<Ran> {
     let stay_for = |error: anyhow::Error, job: Option<&Spec>| {
         ensure!(options.or_home, error);
         if !options.is_quiet {
-            eprintln!("mosexec: {error:#}\nmosexec: the command runs here (--or-home)");
+            sys::say!("mosexec: {error:#}\nmosexec: the command runs here (--or-home)");
         }
         limits::set(0, limits::RLIMIT_NOFILE, descriptors)?;
         stay(job, options.jobs).map(|()| Ran::Not)

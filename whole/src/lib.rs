@@ -21,6 +21,7 @@
 //! | 3. `host/files/spool.rs` | 7. `deputy/mirror/applying/writes.rs` |
 //! | 4. `host/log_sender.rs` | |
 #![forbid(unsafe_code)]
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
 mod client;
 mod deputy;
@@ -33,7 +34,7 @@ mod shared;
 pub use protocol::messages::supervisor_setup::Borrowed;
 pub use shared::detached::{DetachedJob, check_name, detached_jobs};
 pub use shared::job::Work;
-pub use shared::requests::{Container, Description, containers};
+pub use shared::requests::{Container, Description, Purpose, containers};
 pub use shared::setup::{DEPUTY, RECONNECTOR};
 
 pub use client::detached::{collect::attach, detach, reconnect};

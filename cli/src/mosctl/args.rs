@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
-/// Creates, joins and shows a cluster.
+/// Sets up your hosts, shows and frees them, and manages a cluster.
 #[derive(Debug, Parser)]
 #[command(name = "mosctl", version, long_about = None)]
 pub(crate) struct Cli {
@@ -21,6 +21,47 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
+    /// Try ssh hosts, and have plain mosexec use them in the best way
+    Setup {
+        /// As you name them to ssh (default: your usual hosts)
+        #[arg(value_name = "[USER@]HOST", value_delimiter = ',', value_parser = node::ssh_hosts::check, conflicts_with = "config")]
+        hosts: Vec<String>,
+    },
+    /// Show your hosts, jobs and containers, and what the hosts keep
+    Status {
+        /// Only these ssh hosts
+        #[arg(value_name = "[USER@]HOST", value_delimiter = ',', value_parser = node::ssh_hosts::check)]
+        hosts: Vec<String>,
+    },
+    /// Free your ssh hosts of idle containers, the cache and Homenode's programs
+    Clean {
+        /// Only these
+        #[arg(value_name = "[USER@]HOST", value_delimiter = ',', value_parser = node::ssh_hosts::check)]
+        hosts: Vec<String>,
+        /// Also remove the lasting directories of --there, with all their files
+        #[arg(long)]
+        lasting: bool,
+        /// Also remove the saved changes that --fetch would bring
+        #[arg(long)]
+        saved: bool,
+    },
+    /// Show the defaults of mosexec in this directory, each with its source
+    Config,
+    /// Print the completions for a shell
+    Completions {
+        #[arg(ignore_case = true)]
+        shell: clap_complete::Shell,
+        /// Only those of this program
+        program: Option<String>,
+    },
+    /// Show the man page of a program
+    Man {
+        /// The program (default: mosexec, or all with --to)
+        program: Option<String>,
+        /// Write pages into this directory instead
+        #[arg(long, value_name = "DIRECTORY")]
+        to: Option<PathBuf>,
+    },
     /// Create a cluster, start the daemon, and print a join command
     Init(New),
     /// Print a join command for one more node
@@ -57,8 +98,6 @@ pub(crate) enum Verb {
     Start,
     /// Stop this node's daemon; the node stays a member
     Stop,
-    /// Show the state of this node
-    Status,
     /// Show all nodes and their load
     Nodes {
         /// Print only their names, without logging in to ssh hosts
@@ -78,7 +117,7 @@ pub(crate) enum Verb {
         /// End them, with all their processes
         #[arg(long)]
         end: bool,
-        /// Only those on this host
+        /// Only those on this host, or the one with this number under DEPUTY
         host: Option<String>,
     },
     /// Show the lasting directories of mosexec --there on your ssh hosts

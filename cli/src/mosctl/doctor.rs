@@ -15,6 +15,7 @@ use node::lacks;
 use serde::Serialize;
 
 use super::args::Cli;
+use super::print_line;
 use super::{client, print_json};
 
 /// Most nodes on which a program is tried.
@@ -129,7 +130,7 @@ pub(crate) fn run(cli: &Cli, config: &Config, ssh: Option<&Held>) -> anyhow::Res
     if is_running.is_ok() || State::at(&config.state).exists() || !config.peers.is_empty() {
         findings.add("the node daemon runs", is_running.map(|_| ()));
     } else {
-        let remedy = "none is: list machines that you can ssh to in HOMENODE_SSH_HOSTS, or make a cluster with `mosctl init` \
+        let remedy = "none is: name machines that you can ssh to by `mosctl setup HOST`, or make a cluster with `mosctl init` \
                       and `mosctl join`";
         findings.add("other nodes are known", Err(remedy.to_owned()));
     }
@@ -174,7 +175,7 @@ fn others(
     Ok(())
 }
 
-fn links(client: Client) -> anyhow::Result<Vec<Link>> {
+pub(super) fn links(client: Client) -> anyhow::Result<Vec<Link>> {
     match client.ask(&Request::Examine)? {
         Reply::Examined(links) => Ok(links),
         _ => bail!("unexpected reply from the node daemon"),
@@ -203,7 +204,7 @@ pub(crate) fn check_connections(status: &Status, config: &Config) -> anyhow::Res
     let mut is_well = true;
     for Finding { what, failure, .. } in findings.0 {
         if let Some(why) = failure {
-            eprintln!("{what}: {why}");
+            sys::say!("{what}: {why}");
             is_well = false;
         }
     }
@@ -225,9 +226,9 @@ fn show(cli: &Cli, findings: &[Finding]) -> anyhow::Result<()> {
         for finding in findings {
             let what = &finding.what;
             match &finding.failure {
-                None => println!("ok    {what}"),
-                Some(why) if finding.is_optional => println!("note  {what}: {why}"),
-                Some(why) => println!("FAILS {what}: {why}"),
+                None => print_line(format!("ok    {what}"))?,
+                Some(why) if finding.is_optional => print_line(format!("note  {what}: {why}"))?,
+                Some(why) => print_line(format!("FAILS {what}: {why}"))?,
             }
         }
     }
@@ -379,10 +380,18 @@ fn try_program(cli: &Cli, config: &Config, options: &[&str]) -> anyhow::Result<H
 }
 
 /// Runs a program under `--whole`, in a container of its own: without a cache it joins none of the user's.
-fn try_whole(cli: &Cli, config: &Config, options: &[&str]) -> Result<(), String> {
+pub(super) fn try_whole(cli: &Cli, config: &Config, options: &[&str]) -> Result<(), String> {
     let mut command = mosexec(cli, config, options).map_err(|error| format!("{error:#}"))?;
     command
-        .args(["--whole", "--linger=0", "--quiet", "true"])
+        .args([
+            "--whole",
+            "--linger=0",
+            "--quiet",
+            "--no-there",
+            "--no-bring",
+            "--no-or-home",
+            "true",
+        ])
         .env(node::cache::VARIABLE, "");
     let ended = command
         .output()

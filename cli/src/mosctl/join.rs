@@ -14,6 +14,7 @@ use daemon::state::State;
 use node::api::daemon::{Client, Reply, Request, Status};
 
 use super::args::{Cli, INVITATION_MINUTES, New};
+use super::print_line;
 use super::{doctor, own_addresses, print_json, service};
 
 /// Longest time that the first other node may take to be seen after joining.
@@ -28,7 +29,9 @@ pub(crate) fn init(cli: &Cli, config: &Config, new: &New) -> anyhow::Result<()> 
     check(config, new)?;
     let state = State::found(config, &name, new.advertise)?;
     if new.no_start {
-        println!("Node {name} is a cluster of its own. `mosctl start` starts its daemon.");
+        print_line(format!(
+            "Node {name} is a cluster of its own. `mosctl start` starts its daemon."
+        ))?;
         return Ok(());
     }
     if let Err(error) = service::launch(cli, config, &[]) {
@@ -37,7 +40,9 @@ pub(crate) fn init(cli: &Cli, config: &Config, new: &New) -> anyhow::Result<()> 
         return Err(error);
     }
     if !cli.json {
-        println!("Node {name} is a cluster of its own. Let another machine join:");
+        print_line(format!(
+            "Node {name} is a cluster of its own. Let another machine join:"
+        ))?;
     }
     // The daemon that has just been started, whatever other one `HOMENODE_SOCKET` names.
     let daemon = || Ok(Client::at(&config.socket)?);
@@ -81,18 +86,21 @@ pub(crate) fn invite(
         );
     }
     let Some(first) = first else {
-        println!("mosctl join {token} ADDRESS:{}", config.listen.port());
-        eprintln!(
+        print_line(format!(
+            "mosctl join {token} ADDRESS:{}",
+            config.listen.port()
+        ))?;
+        sys::say!(
             "Run this on the other machine within {minutes} minutes, with an address of this one. It has \
              none yet that another machine could reach: connect it to a network."
         );
         return Ok(());
     };
-    println!("mosctl join {token} {first}");
-    eprintln!("Run this on the other machine within {minutes} minutes.");
+    print_line(format!("mosctl join {token} {first}"))?;
+    sys::say!("Run this on the other machine within {minutes} minutes.");
     if !others.is_empty() {
         let others: Vec<String> = others.iter().map(SocketAddr::to_string).collect();
-        eprintln!(
+        sys::say!(
             "If {first} cannot be reached from there, replace it: {}",
             others.join(", ")
         );
@@ -133,19 +141,21 @@ pub(crate) fn join(
             "the node has joined, but its daemon does not run; fix this, then mosctl start",
         )?;
     }
-    println!("Node {name} has joined; the cluster has {count} nodes.");
+    print_line(format!(
+        "Node {name} has joined; the cluster has {count} nodes."
+    ))?;
     if new.no_start {
         return Ok(());
     }
     let Some(other) = await_another(config) else {
-        eprintln!("No other node answers yet: `mosctl doctor` says why.");
+        sys::say!("No other node answers yet: `mosctl doctor` says why.");
         return Ok(());
     };
     let status = Client::at(&config.socket)?.status()?;
     if count > TESTED_MAX || doctor::check_connections(&status, config)? {
         match status.nodes.first().is_some_and(|own| own.host_only) {
-            true => eprintln!("It is host-only. Try it on {other}: mosexec -v --on {name} -- true"),
-            false => eprintln!("Try it: mosexec -v --on {other} -- true"),
+            true => sys::say!("It is host-only. Try it on {other}: mosexec -v --on {name} -- true"),
+            false => sys::say!("Try it: mosexec -v --on {other} -- true"),
         }
     }
     Ok(())
@@ -177,7 +187,9 @@ pub(crate) fn join_peers(
     if !new.no_start {
         service::launch(cli, &config, slurm)?;
     }
-    println!("Node {name} looks for its peers; `mosctl nodes` shows those that have answered.");
+    print_line(format!(
+        "Node {name} looks for its peers; `mosctl nodes` shows those that have answered."
+    ))?;
     Ok(())
 }
 

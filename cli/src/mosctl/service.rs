@@ -13,6 +13,7 @@ use node::api::daemon::{Client, Request, Status};
 
 use super::args::Cli;
 use super::client;
+use super::print_line;
 
 /// Longest time that a daemon may take to start, or to end.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,7 +32,7 @@ pub(crate) fn start(cli: &Cli, config: &Config) -> anyhow::Result<()> {
         .map_err(Into::into)
         .and_then(Client::status)
     {
-        println!("The daemon of node {} runs already.", running.name);
+        print_line(format!("The daemon of node {} runs already.", running.name))?;
         return Ok(());
     }
     if config.peers.is_empty() {
@@ -40,7 +41,7 @@ pub(crate) fn start(cli: &Cli, config: &Config) -> anyhow::Result<()> {
     }
     launch(cli, config, &[])?;
     let name = Client::at(&config.socket)?.status()?.name;
-    println!("The daemon of node {name} runs.");
+    print_line(format!("The daemon of node {name} runs."))?;
     Ok(())
 }
 

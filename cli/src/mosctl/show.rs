@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use anyhow::bail;
 use daemon::config::Config;
-use node::api::daemon::{Client, Event, Node, Reply, Request, Status};
+use node::api::daemon::{Cached, Client, Event, Node, Reply, Request, Status};
 use node::api::reason;
 
 use super::args::Cli;
-use super::{client, print_json};
+use super::kept::{self, Unwanted};
+use super::print_line;
+use super::{client, print, print_json};
 use crate::table::aligned;
 
 /// Interval at which new events are asked for.
@@ -18,21 +20,45 @@ const FOLLOW_EVERY: Duration = Duration::from_millis(300);
 /// Prints the address of the web page.
 pub(crate) fn web(client: Client) -> anyhow::Result<()> {
     match client.ask(&Request::Web)? {
-        Reply::Web(address) => println!("{address}"),
+        Reply::Web(address) => print_line(format!("{address}"))?,
         _ => bail!("unexpected reply from the node daemon"),
     }
     Ok(())
 }
 
-/// Shows the cache of guests' files; with `clear` after emptying it. `of_hosts`: it is that of the ssh hosts.
-pub(crate) fn cache(cli: &Cli, config: &Config, clear: bool, of_hosts: bool) -> anyhow::Result<()> {
-    let Reply::Cache(all) = client(cli, config)?.ask(&Request::Cache { clear })? else {
-        bail!("unexpected reply from the node daemon");
-    };
+/// Shows the cache of guests' files on these `hosts`, or else on this node; with `clear` after emptying it.
+pub(crate) fn cache(
+    cli: &Cli,
+    config: &Config,
+    clear: bool,
+    hosts: &[String],
+) -> anyhow::Result<()> {
+    let (of_hosts, mut all) = (!hosts.is_empty(), Vec::new());
+    let asked = kept::of_hosts(hosts, Unwanted(if clear { &["cache"] } else { &[] }, &[]));
+    kept::check(&asked).unwrap_or_else(|error| sys::say!("mosctl: {error}"));
+    for host in asked {
+        all.extend(
+            host.kept
+                .iter()
+                .filter(|it| it.kind == "cache")
+                .filter_map(|it| {
+                    let (home, user) = it.directory.file_name()?.to_str()?.split_once('-')?;
+                    Some(Cached {
+                        host: Some(host.name.clone()),
+                        home: home.to_owned(),
+                        user: user.parse().ok()?,
+                        files: it.count,
+                        bytes: it.bytes?,
+                    })
+                }),
+        );
+    }
+    if !of_hosts && let Reply::Cache(own) = client(cli, config)?.ask(&Request::Cache { clear })? {
+        all = own;
+    }
     if cli.json {
         return print_json(&all);
     }
-    let mut out = std::io::stdout().lock();
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
     let rows = all.iter().map(|cached| {
         let (user, files) = (cached.user.to_string(), cached.files.to_string());
@@ -50,17 +76,16 @@ pub(crate) fn cache(cli: &Cli, config: &Config, clear: bool, of_hosts: bool) -> 
             ("FILES", true),
             ("MIB", true),
         ];
-        write!(out, "{}", aligned(&titles, rows))?;
+        print(aligned(&titles, rows))?;
     }
     let used = mib(all.iter().map(|cached| cached.bytes).sum());
-    if of_hosts {
-        return Ok(writeln!(out, "{used:.1} MiB are used on the ssh hosts")?);
-    }
-    Ok(writeln!(
-        out,
-        "{used:.1} of {} MiB are used (guests.cache_mib)",
-        config.guests.cache_mib
-    )?)
+    print(match of_hosts {
+        true => format!("{used:.1} MiB are used on the ssh hosts\n"),
+        false => format!(
+            "{used:.1} of {} MiB are used (guests.cache_mib)\n",
+            config.guests.cache_mib
+        ),
+    })
 }
 
 /// Shows the last `lines` events, or all that are known; with `follow` also those to come, with `why` the figures of moves.
@@ -138,47 +163,42 @@ pub(crate) fn nodes(cli: &Cli, status: &Status) -> anyhow::Result<()> {
         "CORES", "SPEED", "LOAD", "MEM", "FREE", "RTT", "MBIT/S", "GUESTS",
     ];
     let titles = [&texts[..], &numbers.map(|title| (title, true))].concat();
-    print!("{}", aligned(&titles, status.nodes.iter().map(row)));
+    print(aligned(&titles, status.nodes.iter().map(row)))?;
     for node in &status.nodes {
         if node.host_only {
-            eprintln!("{} is host-only: it only lends its cores", node.name);
+            sys::say!("{} is host-only: it only lends its cores", node.name);
         }
         if let Some(admitter) = node.admitted_by.as_ref().filter(|_| node.admitter_revoked) {
-            eprintln!("{} was admitted by {admitter}, which is revoked", node.name);
+            sys::say!("{} was admitted by {admitter}, which is revoked", node.name);
         }
     }
     Ok(())
 }
 
-/// Shows this node, and how many others there are.
-pub(crate) fn status(cli: &Cli, status: &Status) -> anyhow::Result<()> {
-    if cli.json {
-        return print_json(status);
-    }
-    let alive = status.nodes.iter().filter(|node| node.alive).count();
-    println!(
-        "node {}, daemon {}; {alive} of {} nodes are up",
-        status.name,
-        status.pid,
-        status.nodes.len()
+/// Describes this node, and how many others there are.
+pub(crate) fn node(status: &Status) -> String {
+    let (alive, all) = (
+        status.nodes.iter().filter(|node| node.alive).count(),
+        status.nodes.len(),
+    );
+    let mut text = format!(
+        "node {}, daemon {}; {alive} of {all} nodes are up\n",
+        status.name, status.pid
     );
     if let Some(own) = status.nodes.first() {
         if let Some(load) = &own.load {
-            println!(
-                "load {:.2} on {} cores of speed {:.2}, {} of {} free",
-                load.runnable,
-                load.cores,
-                load.speed,
-                mebibytes(load.memory_free),
-                mebibytes(load.memory)
+            let (free, memory) = (mebibytes(load.memory_free), mebibytes(load.memory));
+            text += &format!(
+                "load {:.2} on {} cores of speed {:.2}, {free} of {memory} free\n",
+                load.runnable, load.cores, load.speed
             );
         }
-        match own.guests_of.as_slice() {
-            [] => println!("no guests"),
-            homes => println!("guests of {} jobs, of {}", homes.len(), homes.join(", ")),
-        }
+        text += &match own.guests_of.as_slice() {
+            [] => "no guests\n".to_owned(),
+            homes => format!("guests of {} jobs, of {}\n", homes.len(), homes.join(", ")),
+        };
     }
-    Ok(())
+    text
 }
 
 fn mebibytes(bytes: u64) -> String {

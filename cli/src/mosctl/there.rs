@@ -1,20 +1,17 @@
-//! `mosctl there`: the lasting directories that hosts keep for `mosexec --whole --there`.
+//! `mosctl there`: the lasting directories that hosts keep for `mosexec --there`.
 
-use std::io::Write;
 use std::path::PathBuf;
 
-use anyhow::{bail, ensure};
-use node::api::daemon::{Client, Reply, Request};
-use node::api::job::shown;
-use node::api::job_daemon::Held;
-use node::lasting::{self, Lasting};
+use anyhow::ensure;
+use node::lasting;
 
 use super::args::Cli;
-use super::print_json;
-use crate::table::aligned;
+use super::kept::{self, Kept, Unwanted};
+use crate::output::{print, print_json};
+use crate::table::of_texts;
 
-/// Shows those of the hosts of these `logins`, or else of this machine; or removes the `unwanted` ones.
-pub(super) fn run(cli: &Cli, logins: Option<&Held>, unwanted: &[PathBuf]) -> anyhow::Result<()> {
+/// Shows those of these `hosts`, or else of this machine; or removes the `unwanted` ones.
+pub(super) fn run(cli: &Cli, hosts: &[String], unwanted: &[PathBuf]) -> anyhow::Result<()> {
     let name = |path: &PathBuf| match lasting::name_in(path) {
         Some(name) => Ok(name),
         None => node::there::resolve(path).map(|(path, _)| lasting::name(&path)),
@@ -23,39 +20,46 @@ pub(super) fn run(cli: &Cli, logins: Option<&Held>, unwanted: &[PathBuf]) -> any
         .iter()
         .map(name)
         .collect::<anyhow::Result<Vec<_>>>()?;
-    let all = match logins {
-        Some(held) => match Client::of_job(Some(&held.name))?.ask(&Request::Lasting {
-            unwanted: names.clone(),
-        })? {
-            Reply::Lasting(all) => all,
-            _ => bail!("unexpected reply from the node daemon"),
-        },
-        None => lasting::list(&names)?,
+    let asked = match hosts {
+        [] => vec![kept::of(None, Unwanted(&[], &names))?],
+        _ => kept::of_hosts(hosts, Unwanted(&[], &names)),
     };
-    for (path, name) in unwanted.iter().zip(&names) {
-        let is_it = |kept: &Lasting| {
-            kept.is_removed && lasting::name_in(&kept.directory).as_ref() == Some(name)
+    let all = asked
+        .iter()
+        .flat_map(|host| host.kept.iter().map(|kept| (&host.name, kept)));
+    let lasting = all.clone().filter(|(_, kept)| kept.kind == "lasting");
+    if unwanted.is_empty() && cli.json {
+        let describe = |(
+            host,
+            Kept {
+                path,
+                directory,
+                bytes,
+                ..
+            },
+        ): (&String, &Kept)| {
+            let host = (!hosts.is_empty()).then_some(host);
+            serde_json::json!({ "host": host, "path": path, "directory": directory, "bytes": bytes })
         };
+        print_json(&Vec::from_iter(lasting.map(describe)))?;
+    } else if unwanted.is_empty() {
+        let rows = lasting.map(|(host, kept)| {
+            [
+                host.clone(),
+                kept.path.clone(),
+                kept.directory.display().to_string(),
+            ]
+        });
+        print(of_texts(["HOST", "PATH", "DIRECTORY"], rows))?;
+    }
+    kept::check(&asked)?;
+    for (path, name) in unwanted.iter().zip(&names) {
         ensure!(
-            all.iter().any(is_it),
+            all.clone().any(|(_, kept)| kept.kind == "removed"
+                && lasting::name_in(&kept.directory).as_ref() == Some(name)),
             "no directory is kept for {}: `mosctl there` shows them",
             path.display()
         );
     }
-    if !unwanted.is_empty() {
-        return Ok(());
-    } else if cli.json {
-        return print_json(&all);
-    }
-    let rows = all.iter().map(|kept| {
-        let [path, directory] =
-            [&kept.path, &kept.directory].map(|path| shown(&path.to_string_lossy()));
-        vec![
-            kept.host.clone().unwrap_or_else(|| "-".to_owned()),
-            path,
-            directory,
-        ]
-    });
-    let titles = [("HOST", false), ("PATH", false), ("DIRECTORY", false)];
-    Ok(write!(std::io::stdout(), "{}", aligned(&titles, rows))?)
+    Ok(())
 }

@@ -12,7 +12,7 @@ use crate::there;
 /// Most patterns of one job.
 pub const PATTERNS_MAX: usize = 256;
 /// A pattern matches as in a shell.
-const AS_IN_A_SHELL: MatchOptions = MatchOptions {
+pub(crate) const AS_IN_A_SHELL: MatchOptions = MatchOptions {
     case_sensitive: true,
     require_literal_separator: true,
     require_literal_leading_dot: true,

@@ -11,7 +11,7 @@
 //! | `api/server.rs` | a thread for each connection, within bounds |
 //! | `api/paths.rs` | directories and sockets |
 //! | `config_file.rs` | reading the configuration, and its allowances for confined jobs |
-//! | `project.rs` | the settings of a project for whole jobs |
+//! | `defaults.rs` | the defaults of options, by variables, the project and the user |
 //! | `there.rs` | what the option `--there` means |
 //! | `lasting.rs` | the directories that a host keeps for projects |
 //! | `ssh_hosts.rs` | the user's list of ssh hosts |
@@ -29,6 +29,7 @@
 //! | `resources/baseline.rs` | what programs may use of processors |
 //! | `resources/io_calls.rs` | calls that a process at home would forward if it were elsewhere |
 #![forbid(unsafe_code)]
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
 pub mod api;
 pub mod at_once;
@@ -36,6 +37,7 @@ pub mod bring;
 pub mod cache;
 pub mod compilers;
 pub mod config_file;
+pub mod defaults;
 pub mod history;
 pub mod host_timeout;
 pub mod lacks;
@@ -45,7 +47,6 @@ pub mod listen;
 pub mod privacy;
 pub mod probes;
 pub mod progress;
-pub mod project;
 pub mod release;
 pub mod resources;
 pub mod ssh_hosts;

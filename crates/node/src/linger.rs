@@ -5,13 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use serde::de::Error;
-use serde::{Deserialize, Deserializer};
 use sys::proc_text;
 
-use crate::{config_file, host_timeout};
+use crate::host_timeout;
 
-const USUAL: Duration = Duration::from_secs(600);
 const SECONDS_MAX: u64 = 7 * 86_400;
 
 /// The variables that decide which machine a host's name means.
@@ -41,37 +38,6 @@ pub fn parse(text: &str) -> Result<Duration, String> {
     seconds
         .map(Duration::from_secs)
         .ok_or_else(|| "expected a time of at most 7 days, such as 0, 90s, 15m or 2h".to_owned())
-}
-
-/// Reads the key `linger`: such a text, or a number of seconds.
-///
-/// # Errors
-/// As [`parse`].
-pub fn deserialize<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Duration>, D::Error> {
-    let text = match toml::Value::deserialize(value)? {
-        toml::Value::String(text) => text,
-        toml::Value::Integer(seconds) => seconds.to_string(),
-        _ => String::new(),
-    };
-    parse(&text)
-        .map(Some)
-        .map_err(|why| D::Error::custom(format!("linger: {why}, in quotes")))
-}
-
-/// Returns the time by the user's configuration.
-///
-/// # Errors
-/// The file is wrong: with its name and line.
-pub fn of_user() -> anyhow::Result<Duration> {
-    #[derive(Deserialize)]
-    struct File {
-        #[serde(default, deserialize_with = "deserialize")]
-        linger: Option<Duration>,
-    }
-    Ok(
-        config_file::read_if_visible(|text| Ok(toml::from_str::<File>(text)?.linger))?
-            .unwrap_or(USUAL),
-    )
 }
 
 /// Returns the device and inode of a file.

@@ -1,33 +1,75 @@
-//! Lines that tell a user at a terminal what a job waits for.
+//! Lines that tell the user what a job waits for.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
 use nix::sys::termios::{LocalFlags, tcgetattr};
+use serde::{Deserialize, Serialize};
 
 /// Length of a wait at which it is first shown, and the longest time between two of its lines.
-const FIRST_AFTER: Duration = Duration::from_secs(2);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const ON_TERMINAL: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
+const IN_LOG: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(60));
+
+/// Where the user reads of waits.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Audience {
+    /// The user has asked for quiet.
+    #[default]
+    Nobody,
+    /// Standard error is a terminal.
+    Terminal,
+    /// It is a pipe or a file.
+    Log,
+}
 
 /// Decides when a wait is shown: each time that its length has doubled.
-#[derive(Default)]
 pub struct Pace {
+    audience: Audience,
     shown_at: Duration,
 }
 
 impl Pace {
+    /// Begins without a wait.
+    pub fn new(audience: Audience) -> Pace {
+        let shown_at = Duration::ZERO;
+        Pace { audience, shown_at }
+    }
+
     /// Takes in for how long the present wait has `lasted`; zero: there is none. Returns whether a line is due.
     pub fn advance(&mut self, lasted: Duration) -> bool {
+        let (first_after, pause_max) = match self.audience {
+            Audience::Nobody => return false,
+            Audience::Terminal => ON_TERMINAL,
+            Audience::Log => IN_LOG,
+        };
         if lasted < self.shown_at {
             self.shown_at = Duration::ZERO;
         }
-        let is_due = lasted >= self.shown_at + self.shown_at.clamp(FIRST_AFTER, PAUSE_MAX);
+        let is_due = lasted >= self.shown_at + self.shown_at.clamp(first_after, pause_max);
         if is_due {
             self.shown_at = lasted;
         }
         is_due
     }
+}
+
+/// Returns a number of `bytes` for people.
+pub fn size(bytes: u64) -> String {
+    match bytes as f64 / 1e6 {
+        megabytes @ 1000.0.. => format!("{:.1} GB", megabytes / 1e3),
+        megabytes => format!("{megabytes:.1} MB"),
+    }
+}
+
+/// Shows a `message` of a wait, but not on a terminal that a program draws on.
+pub fn show(mut errors: &File, message: &str) {
+    // The reader may be gone.
+    let _ = match errors.is_terminal() {
+        true if !takes_lines(errors) => Ok(()),
+        true => insert(errors, message),
+        false => errors.write_all(format!("mosexec: {message}\n").as_bytes()),
+    };
 }
 
 /// Whether `file` is a terminal that scrolls lines, rather than one that a program draws on.
@@ -81,7 +123,7 @@ mod tests {
 
     #[test]
     fn a_long_wait_is_shown_less_and_less_often() {
-        let mut pace = Pace::default();
+        let mut pace = Pace::new(Audience::Terminal);
         let shown = (0..100)
             .chain(0..3)
             .filter(|seconds| pace.advance(Duration::from_secs(*seconds)));

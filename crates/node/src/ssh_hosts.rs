@@ -1,14 +1,7 @@
 //! The machines that a user reaches through ssh: their names, and the list that stands for a cluster.
 
-use anyhow::anyhow;
-use serde::de::Error;
-use serde::{Deserialize, Deserializer};
-
 use crate::api::daemon::Client;
-use crate::config_file;
-
-/// Replaces the list of the configuration.
-const VARIABLE: &str = "HOMENODE_SSH_HOSTS";
+use crate::defaults::Defaults;
 
 /// Checks the name of a host: it must be no option to ssh, nor code to a shell that ssh's configuration hands it to.
 ///
@@ -25,18 +18,6 @@ pub fn check(name: &str) -> Result<String, String> {
     }
 }
 
-/// Reads the key `ssh` of the configuration.
-///
-/// # Errors
-/// As [`check`].
-pub fn deserialize<'de, D: Deserializer<'de>>(value: D) -> Result<Vec<String>, D::Error> {
-    let names = Vec::<String>::deserialize(value)?;
-    names
-        .iter()
-        .map(|name| check(name.trim()).map_err(D::Error::custom))
-        .collect()
-}
-
 /// Returns the user's list; none where this machine has a cluster with other members.
 ///
 /// # Errors
@@ -51,15 +32,5 @@ pub fn listed() -> anyhow::Result<Vec<String>> {
 
 /// Returns the user's list, also where there is a cluster.
 pub(crate) fn configured() -> anyhow::Result<Vec<String>> {
-    #[derive(Deserialize)]
-    struct File {
-        #[serde(default, deserialize_with = "deserialize")]
-        ssh: Vec<String>,
-    }
-    let Some(text) = std::env::var_os(VARIABLE) else {
-        return config_file::read_if_visible(|text| Ok(toml::from_str::<File>(text)?.ssh));
-    };
-    let checked = |name| check(name).map_err(|why| anyhow!("{VARIABLE} has {name:?}: {why}"));
-    let text = text.to_string_lossy().replace(',', " ");
-    text.split_whitespace().map(checked).collect()
+    Ok(Defaults::read(None)?.hosts())
 }

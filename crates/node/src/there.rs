@@ -1,28 +1,26 @@
 //! What the option `--there PATH[=HOST_PATH]` means at home.
 
+use std::collections::{BTreeSet, VecDeque};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use glob::Pattern;
 use nix::unistd::{AccessFlags, access};
 use protocol::messages::supervisor_setup::{Origin, There};
 
-use crate::{config_file, lasting};
+use crate::{bring, config_file, lasting};
 
 /// Most directories of a host in one container.
 pub const DIRECTORIES_MAX: usize = 32;
+const WILDCARDS: [char; 3] = ['*', '?', '['];
 /// The container has its own.
 const RESERVED: [&str; 3] = ["/proc", "/sys", "/dev"];
 
-/// Returns the directories that these values of the option name.
+/// Returns the directories that one `value` of the option names. A relative path begins at `base`.
 ///
 /// # Errors
-/// A value cannot be obeyed, with the remedy.
-pub fn parse(values: &[String]) -> anyhow::Result<Vec<There>> {
-    let parsed = |value: &String| parse_one(value).with_context(|| format!("--there {value}"));
-    values.iter().map(parsed).collect()
-}
-
-fn parse_one(value: &str) -> anyhow::Result<There> {
+/// The value cannot be obeyed, with the remedy.
+pub fn parse(value: &str, base: &Path) -> anyhow::Result<Vec<There>> {
     let (path, of_host) = value
         .split_once('=')
         .map_or((value, None), |(path, other)| (path, Some(other)));
@@ -38,20 +36,49 @@ fn parse_one(value: &str) -> anyhow::Result<There> {
             .to_owned()
     });
     let origin = match (of_host, path.is_absolute()) {
-        (None, false) => return lasting_at(&path),
+        (None, false) => {
+            let lasting =
+                |path: &PathBuf| at(path, Origin::Lasting(lasting::name(&resolve(path)?.0)));
+            return expand(value, base)?.iter().map(lasting).collect();
+        }
         (None, true) => Origin::Existing(path.clone()),
         (Some(other), true) => Origin::Existing(other),
         (Some(other), false) => Origin::Made(other),
     };
-    at(&path, origin)
+    Ok(vec![at(&base.join(path), origin)?])
 }
 
-/// Returns the lasting directory that jobs see at a `path`.
-///
-/// # Errors
-/// As [`parse`].
-pub fn lasting_at(path: &Path) -> anyhow::Result<There> {
-    at(path, Origin::Lasting(lasting::name(&resolve(path)?.0)))
+/// Returns the paths that a `pattern` names below `base`. A last name without wildcards may be missing, but not behind `**`.
+fn expand(pattern: &str, base: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    if !pattern.contains(WILDCARDS) {
+        return Ok(vec![base.join(pattern)]);
+    }
+    let parts = Vec::from_iter(pattern.split('/').filter(|part| !part.is_empty()));
+    let (mut found, mut open) = (BTreeSet::new(), VecDeque::from([(base.to_owned(), 0)]));
+    while let Some((path, done)) = open.pop_front() {
+        let Some(part) = parts.get(done) else {
+            let may_be_missing = !parts.contains(&"**");
+            found.extend((may_be_missing || path.is_dir()).then_some(path));
+            continue;
+        };
+        if path.ancestors().any(|above| found.contains(above)) || !path.is_dir() {
+            continue;
+        } else if !part.contains(WILDCARDS) {
+            open.push_front((path.join(part), done + 1));
+            continue;
+        }
+        let pattern = Pattern::new(part).context("write a literal *, ? or [ within [ and ]")?;
+        let is_deep = *part == "**";
+        for entry in path.read_dir().into_iter().flatten().flatten() {
+            if entry.file_type().is_ok_and(|kind| kind.is_dir())
+                && pattern.matches_with(&entry.file_name().to_string_lossy(), bring::AS_IN_A_SHELL)
+            {
+                open.push_back((entry.path(), done + usize::from(!is_deep)));
+            }
+        }
+        is_deep.then(|| open.push_front((path, done + 1)));
+    }
+    Ok(Vec::from_iter(found))
 }
 
 fn at(path: &Path, origin: Origin) -> anyhow::Result<There> {
@@ -165,7 +192,12 @@ mod tests {
         ];
         let few = few.map(|values| Vec::from_iter(values.iter().map(|value| value.to_string())));
         for values in few.iter().chain([&many]) {
-            assert!(parse(values).and_then(arrange).is_err(), "{values:?}");
+            let parsed = values.iter().map(|value| parse(value, ".".as_ref()));
+            let parsed = parsed.collect::<anyhow::Result<Vec<_>>>();
+            assert!(
+                parsed.and_then(|all| arrange(all.concat())).is_err(),
+                "{values:?}"
+            );
         }
     }
 }

@@ -74,3 +74,12 @@ fn check(ret: impl Into<i64>) -> std::io::Result<i64> {
         ret => Ok(ret),
     }
 }
+
+/// Writes a line to standard error. Unlike `eprintln!` it does not panic if nobody reads that.
+#[macro_export]
+macro_rules! say {
+    ($($format:tt)*) => {{
+        let line = format!($($format)*) + "\n";
+        let _ = std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes());
+    }};
+}

@@ -81,10 +81,15 @@ impl AsFd for Pending {
 
 /// Returns a child that has ended or stopped, and its raw wait status. `ECHILD`: there are no children.
 pub fn changed_child() -> io::Result<Option<(i32, i32)>> {
+    changed_child_also(0)
+}
+
+/// The same with further `flags` of waitpid(2).
+pub fn changed_child_also(flags: i32) -> io::Result<Option<(i32, i32)>> {
     let mut status = 0;
     // SAFETY: `status` is a live local.
     let pid = crate::check(unsafe {
-        libc::waitpid(-1, &raw mut status, libc::WNOHANG | libc::WUNTRACED)
+        libc::waitpid(-1, &raw mut status, libc::WNOHANG | libc::WUNTRACED | flags)
     })?;
     Ok((pid > 0).then_some((pid as i32, status)))
 }

@@ -8,8 +8,6 @@ use protocol::transport::key_bytes::to_hex;
 use sys::thread::lock;
 
 use crate::membership::members::Member;
-use crate::network::peers;
-use crate::network::wire::{Answer, Question};
 use crate::{Daemon, Purpose};
 
 const TRIM_EVERY: std::time::Duration = std::time::Duration::from_secs(60);
@@ -111,22 +109,6 @@ pub(crate) fn show(daemon: &Daemon, cleared: bool) -> Vec<Cached> {
     );
     all.sort_by(|one, other| (&one.home, one.user).cmp(&(&other.home, other.user)));
     all
-}
-
-/// The same for each ssh host of this daemon.
-pub(crate) fn show_of_hosts(daemon: &Daemon, clear: bool) -> anyhow::Result<Vec<Cached>> {
-    let mut all = Vec::new();
-    for host in daemon.others() {
-        let Answer::Cache(its) = peers::ask(daemon, &host, &Question::Cache { clear })? else {
-            anyhow::bail!("unexpected reply from node {}", host.name);
-        };
-        all.extend(its.into_iter().map(|cached| Cached {
-            host: Some(host.name.clone()),
-            ..cached
-        }));
-    }
-    all.sort_by(|one, other| one.host.cmp(&other.host));
-    Ok(all)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 
 use node::api::daemon::Guest;
-use node::api::job::{PROCESSES_MAX, TEXT_BYTES_MAX};
+use node::api::job::{PROCESSES_MAX, command_line};
 use node::supervisor_process::{self, home_pid};
 use sys::PAGE_BYTES;
 use sys::proc_text::stat::{Field, Stat};
@@ -45,7 +45,7 @@ fn read(pid: u32, home: &str) -> Option<Guest> {
         pid: pid.cast_signed(),
         home_pid: home_pid(&status)?,
         uid: fs::metadata(&directory).ok()?.uid(),
-        command: command(&words, &stat),
+        command: command_line(&words, Stat::of(&stat).name().unwrap_or("?")),
         title: node::compilers::title(&words),
         name: Stat::of(&stat).name().unwrap_or_default().to_owned(),
         ..Guest::default()
@@ -74,18 +74,6 @@ fn with_usage(guest: Guest, stat: &str) -> Option<Guest> {
     })
 }
 
-fn command(words: &[u8], stat: &str) -> String {
-    let words = words.strip_suffix(&[0]).unwrap_or(words);
-    if words.is_empty() {
-        return format!("[{}]", Stat::of(stat).name().unwrap_or("?"));
-    }
-    let shown = words.iter().take(TEXT_BYTES_MAX);
-    let shown: Vec<u8> = shown
-        .map(|byte| if *byte == 0 { b' ' } else { *byte })
-        .collect();
-    String::from_utf8_lossy(&shown).into_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -98,8 +86,9 @@ mod tests {
         assert_eq!((guest.began, guest.memory), (8888, 3 * PAGE_BYTES));
         assert_eq!((guest.state, guest.threads), (Some('R'), 1));
         assert_eq!(home_pid("Name:\ta\nNSpid:\t77\t4711\n"), Some(4711));
-        assert_eq!(command(b"sleep\x001\0", stat), "sleep 1");
-        assert_eq!(command(b"", stat), "[a) b]");
+        assert_eq!(command_line(b"sleep\x001\0", ""), "sleep 1");
+        assert_eq!(command_line(b"a b\0c\0\0", ""), "'a b' c ''");
+        assert_eq!(command_line(b"", "a) b"), "[a) b]");
         assert_eq!(with_usage(Guest::default(), "77 (a) R 1"), None);
         let own = read(std::process::id(), "beta").unwrap();
         assert_eq!(

@@ -81,27 +81,6 @@ fn answer(daemon: &Arc<Daemon>, lane: Lane, member: &Member, from: IpAddr) -> an
             &Answer::HasRuntime(node::supervisor_process::is_runtime(pid)),
         ),
         Question::Throughput => link_probes::answer(&mut sender, &mut receiver),
-        Question::Lasting(unwanted) => {
-            ensure!(
-                matches!(daemon.purpose, Purpose::SshHost(_)),
-                "a member keeps no lasting directories"
-            );
-            let listed = node::lasting::list(&unwanted);
-            wire::send(
-                &mut sender,
-                &listed.map_or_else(|why| Answer::Refused(format!("{why:#}")), Answer::Lasting),
-            )
-        }
-        Question::Cache { clear } => {
-            ensure!(
-                matches!(daemon.purpose, Purpose::SshHost(_)),
-                "the cache is for this node's owner to see"
-            );
-            wire::send(
-                &mut sender,
-                &Answer::Cache(crate::hosting::cache::show(daemon, clear)),
-            )
-        }
         Question::Exchange {
             members,
             proofs,

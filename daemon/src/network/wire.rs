@@ -57,15 +57,8 @@ pub(crate) enum Question {
     Reach,
     /// Probe the [throughput](crate::network::link_probes) both ways.
     Throughput,
-    /// Asks an ssh host what its cache holds.
-    Cache {
-        /// Empty it first.
-        clear: bool,
-    },
     /// Does the runtime with this pid still live?
     HasRuntime(u32),
-    /// Asks an ssh host for its lasting directories. It removes those with these names.
-    Lasting(Vec<String>),
 }
 
 /// Facts about a daemon.
@@ -98,8 +91,6 @@ pub(crate) enum Answer {
     Ended(String),
     /// All members that the node knows.
     Entries(Vec<Entry>),
-    /// To [`Question::Cache`].
-    Cache(Vec<node::api::daemon::Cached>),
     /// To [`Question::Who`].
     Who(Who),
     /// To [`Question::Reach`].
@@ -111,8 +102,6 @@ pub(crate) enum Answer {
     },
     /// To [`Question::HasRuntime`].
     HasRuntime(bool),
-    /// To [`Question::Lasting`].
-    Lasting(Vec<node::lasting::Lasting>),
 }
 
 /// Introduction of a new node.

@@ -6,7 +6,10 @@ use anyhow::{Context, ensure};
 use node::api::job::{self, Client, MOVE_TIMEOUT};
 use sys::proc_text::stat::{self, Field};
 
-use super::sample::{DAEMON_TIMEOUT, Id};
+use super::sample::Id;
+
+/// A container answers one tool at a time, and waits two seconds for its host in each listing.
+const CONTAINER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// Returns the start time of process `pid`, in clock ticks since the kernel's start.
 pub fn began(pid: i32) -> Option<u64> {
@@ -39,7 +42,9 @@ pub fn signal(id: Id, signal: i32) -> anyhow::Result<()> {
     let at_home = check_job(id).and_then(|()| signal_at_home(id, signal));
     at_home.or_else(|error| {
         let container = container_of(id).ok_or(error)?;
-        container.within(DAEMON_TIMEOUT).signal(id.0, id.1, signal)
+        container
+            .within(CONTAINER_TIMEOUT)
+            .signal(id.0, id.1, signal)
     })
 }
 
@@ -54,7 +59,7 @@ fn signal_at_home((pid, since): Id, signal: i32) -> anyhow::Result<()> {
 /// Finds the container of whole jobs that has a process. Its pid alone may be that of a process in another, too.
 fn container_of(id: Id) -> Option<Client> {
     let has_it = |job: Client| {
-        let listing = job.within(3 * DAEMON_TIMEOUT).list()?;
+        let listing = job.within(CONTAINER_TIMEOUT).list()?;
         let mut ids = listing.processes.iter().map(|it| (it.pid, it.began));
         Ok(listing.stand_ins.is_some() && ids.any(|listed| listed == id))
     };

@@ -2,12 +2,15 @@
 
 use std::env::var_os;
 use std::ffi::OsString;
+use std::io::Write;
 use std::os::unix::process::{CommandExt, parent_id};
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 
+use anyhow::{Context, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use node::api::job::shown;
 
 /// Names a command to use instead of ssh. A shell reads it.
 pub(super) const VARIABLE: &str = "HOMENODE_SSH";
@@ -24,6 +27,8 @@ const ALWAYS: [&str; 7] = [
     "-oRemoteCommand=none",
     "-oTunnel=no",
 ];
+/// Those of a script, for which nothing else limits the wait.
+const PATIENCE: [&str; 2] = ["-oConnectTimeout=15", "-oServerAliveInterval=10"];
 /// Lines of `ssh -G`, and the option that mends each. An older ssh would refuse these options, and prints no such line.
 const MENDED: [(&str, &str); 6] = [
     ("sessiontype none", "-oSessionType=default"),
@@ -140,6 +145,33 @@ pub(super) fn shell_on(host: &str, overrides: &[&str], attempt: Attempt) -> Comm
     command
 }
 
+/// Has the shell of a `host`, or of this machine, run a `script`. Returns its output.
+///
+/// # Errors
+/// The last words of ssh or of the script.
+pub fn run_script(host: Option<&str>, script: &str) -> anyhow::Result<Vec<u8>> {
+    let has_terminal = super::prompts::terminal().is_some();
+    let attempt = Attempt {
+        may_prompt: has_terminal || has_askpass(),
+        has_terminal,
+        may_share: true,
+    };
+    let over_ssh = |host| shell_on(host, &[&overrides(host), &PATIENCE[..]].concat(), attempt);
+    let mut command = host.map_or_else(|| Command::new("/bin/sh"), over_ssh);
+    let (input, mut writer) = std::io::pipe()?;
+    writer.write_all(format!("{{\n{script}}}\n").as_bytes())?;
+    drop(writer);
+    let ended = (command.stdin(input).output())
+        .with_context(|| format!("ssh cannot be started: install it, or set {VARIABLE}"))?;
+    let said = String::from_utf8_lossy(&ended.stderr);
+    let last = said.lines().rfind(|line| !line.trim().is_empty());
+    ensure!(
+        ended.status.success(),
+        shown(last.unwrap_or("its shell has failed").trim())
+    );
+    Ok(ended.stdout)
+}
+
 fn is_plain(path: &str) -> bool {
     path.chars()
         .all(|c| c.is_ascii_alphanumeric() || "/._-+".contains(c))
@@ -161,8 +193,8 @@ pub fn assist() -> Option<ExitCode> {
         [_] if var_os("SSH_ASKPASS_PROMPT").is_some_and(|kind| kind == "none") => {}
         [prompt] => {
             match prompt.to_string_lossy().contains("yes/no") {
-                true => eprintln!("Host key verification failed for a jump host"),
-                false => eprintln!("Permission denied (a jump host asks for a password)"),
+                true => sys::say!("Host key verification failed for a jump host"),
+                false => sys::say!("Permission denied (a jump host asks for a password)"),
             }
             // Fails if it has ended.
             let _ = kill(Pid::from_raw(parent_id().cast_signed()), Signal::SIGKILL);
@@ -170,7 +202,7 @@ pub fn assist() -> Option<ExitCode> {
         _ => {
             let mut ssh = Command::new("ssh");
             let error = ssh.arg0(own).args(options.split(' ')).args(words).exec();
-            eprintln!("ssh cannot be started for a jump host: {error}");
+            sys::say!("ssh cannot be started for a jump host: {error}");
         }
     }
     Some(ExitCode::FAILURE)

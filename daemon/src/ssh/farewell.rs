@@ -34,6 +34,15 @@ impl Drop for Farewell {
     }
 }
 
+/// Whether that shell would be killed with the daemon, when the command of a pid namespace ends. The namespace has
+/// been made for one command if the caller's session is older, or is that of its first processes.
+pub(super) fn is_in_sandbox() -> bool {
+    /// `PROC_PID_INIT_INO` of the kernel.
+    const FIRST_NAMESPACE: u64 = 0xEFFF_FFFC;
+    node::linger::inode("/proc/self/ns/pid".as_ref()).is_some_and(|(_, own)| own != FIRST_NAMESPACE)
+        && nix::unistd::getsid(None).is_ok_and(|session| session.as_raw() <= 2)
+}
+
 pub(super) fn is_farewell(packet: &[u8]) -> bool {
     packet.iter().all(|byte| *byte == b'0')
 }

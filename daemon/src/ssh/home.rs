@@ -56,9 +56,11 @@ pub(crate) struct Hosts {
     needs_guests: bool,
     /// What that command says.
     messages: OnceLock<Messages>,
-    /// Whether the job was started in the foreground of a terminal, and whether long waits are shown there.
+    /// Whether the job was started in the foreground of a terminal.
     has_terminal: bool,
-    shows_progress: bool,
+    audience: node::progress::Audience,
+    /// See [`super::farewell::is_in_sandbox`].
+    is_in_sandbox: bool,
     last_logins: LastLogins,
     began: Instant,
     /// When the job has said that it needs the deferred hosts.
@@ -193,7 +195,8 @@ pub(super) fn run(job: &SshJob) -> anyhow::Result<()> {
         needs_guests: job.needs_guests,
         messages: OnceLock::new(),
         has_terminal,
-        shows_progress: job.shows_progress,
+        audience: job.audience,
+        is_in_sandbox: super::farewell::is_in_sandbox(),
         last_logins,
         began: Instant::now(),
         demanded: OnceLock::new(),

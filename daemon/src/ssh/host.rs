@@ -22,7 +22,7 @@ use sys::thread::lock;
 use tokio::sync::{Notify, mpsc};
 
 use super::kept_programs::{KeptPrograms, remove_unused_beside};
-use super::tunnel::{Heard, Pipes, Tunnel};
+use super::tunnel::{DOUBT_AFTER, Heard, Pipes, Tunnel};
 use super::{Message, listen_on_loopback};
 use crate::balancing::own_load::OwnLoad;
 use crate::config::Config;
@@ -35,6 +35,8 @@ use crate::{Daemon, Purpose, api, block_on};
 
 /// Longest wait for the streams of a later connection.
 const HANDED_WITHIN: Duration = Duration::from_secs(2);
+/// See [`Loss::Brief`].
+const BACK_WITHIN: Duration = Duration::from_secs(6);
 /// Longest wait for runtimes to end by themselves after their job.
 const RUNTIMES_END_WITHIN: Duration = Duration::from_secs(1);
 /// Longest wait for containers to save their changes, where the end of this daemon is the end of an allocation.
@@ -45,6 +47,9 @@ const SAVED_WITHIN: Duration = Duration::from_mins(1);
 pub(super) enum Loss {
     /// Home makes another.
     Awaited,
+    /// Home runs in a sandbox, whose end kills it without a [farewell](super::farewell). If it has been heard until
+    /// then, and makes no other connection at once, it is gone.
+    Brief,
     /// The job is over: another login would not lead into the same allocation.
     Final,
 }
@@ -261,8 +266,13 @@ async fn keep(
             };
             tunnel.carry(&mut pipes, hear).await?;
             // A job that is over before its login has no tunnel to say so.
-            if has_begun && loss == Loss::Awaited {
-                std::future::pending::<()>().await;
+            match loss {
+                _ if !has_begun => {}
+                Loss::Final => {}
+                Loss::Brief if tunnel.silent_for() < DOUBT_AFTER => {
+                    tokio::time::sleep(BACK_WITHIN).await
+                }
+                Loss::Brief | Loss::Awaited => std::future::pending().await,
             }
             Ok(true)
         };

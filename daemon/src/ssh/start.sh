@@ -1,5 +1,5 @@
 # The host's side of a connection, for any POSIX shell. Home sets these before:
-#   key     its public key, which also marks the lines for it     part    host, step or resume
+#   key     its public key, which also marks the lines for it     part    host, sandbox, step or resume
 #   digest  that of the bundle                                    names   those of its files
 #   number  tells this host from the others of its job
 # Home sends nothing until it is asked, so no buffer of the shell or of head can take too much.

@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::fs::File;
+use std::io::IsTerminal;
 use std::sync::Mutex;
 use std::sync::mpsc::{self, Receiver, SyncSender, sync_channel};
 use std::time::Duration;
@@ -57,7 +58,6 @@ impl Narrator {
     pub(crate) fn of(setup: &Setup) -> Narrator {
         if !setup.verbose
             && !setup.is_profiled()
-            && !setup.shows_progress
             && !setup.names_obstacles()
             && setup.cluster.is_none()
             && setup.checkpoint.is_none()
@@ -198,6 +198,7 @@ fn write(stderr: File, command: i32, words: &Receiver<Word>) {
             }
             Ok(Word::Line(line, _writing)) if say(&line) => {}
             Ok(Word::Warning(line)) => _ = say(&line),
+            Ok(Word::Progress(line)) if !stderr.is_terminal() => _ = say(&line),
             Ok(Word::Progress(_)) => {}
             Ok(Word::Last(lines)) => {
                 // Nobody is left to hear of an error.

@@ -14,6 +14,8 @@ use sys::thread::{SMALL_STACK_BYTES, lock};
 use super::body_queries::Inspector;
 use crate::usage::Usage;
 
+const OVERDUE_AFTER: Duration = Duration::from_secs(3);
+
 /// Resource usage of the bodies on one host.
 #[derive(Default)]
 pub(crate) struct Bodies {
@@ -23,8 +25,9 @@ pub(crate) struct Bodies {
 
 #[derive(Default)]
 struct State {
-    /// Whether a thread is asking.
+    /// Whether a thread is asking, and since when the host owes an answer.
     is_asking: bool,
+    owed_since: Option<Instant>,
     /// When it has last ended.
     answered: Option<Instant>,
     /// Figures by pid at home.
@@ -48,6 +51,13 @@ impl Bodies {
         state.known.clone()
     }
 
+    /// Whether the host has left a question unanswered for long.
+    pub(crate) fn are_overdue(&self) -> bool {
+        lock(&self.state)
+            .owed_since
+            .is_some_and(|since| since.elapsed() > OVERDUE_AFTER)
+    }
+
     /// Whether nobody is asking, and the last answer has this `age` or more.
     pub(crate) fn are_older(&self, age: Duration) -> bool {
         let state = lock(&self.state);
@@ -68,11 +78,15 @@ impl Bodies {
                 return;
             }
             state.is_asking = true;
+            state.owed_since.get_or_insert_with(Instant::now);
             state.known.retain(|pid, _| pids.binary_search(pid).is_ok());
         }
         let (bodies, inspector) = (Arc::clone(self), Arc::clone(inspector));
         let started = sys::thread::spawn("body-usage", SMALL_STACK_BYTES, move || {
             let known = usages(&inspector, &pids);
+            lock(&bodies.state)
+                .owed_since
+                .take_if(|_| !known.is_empty() || pids.is_empty());
             lock(&bodies.state).known = known;
             bodies.count_runnable(&inspector);
             bodies.finish();

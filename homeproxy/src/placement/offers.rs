@@ -129,7 +129,8 @@ impl Offers {
     }
 
     fn follow(&self, logins: Option<Logins>) {
-        let (job, mut warned, mut pace) = (&self.0.job, HashSet::new(), Pace::default());
+        let job = &self.0.job;
+        let (mut warned, mut pace) = (HashSet::new(), Pace::new(job.setup.audience));
         let mut logins = logins.unwrap_or_else(|| self.renew(TIMEOUT));
         job.hosts.demand.follow();
         loop {
@@ -138,8 +139,7 @@ impl Offers {
                 .iter()
                 .filter(|line| warned.insert(String::clone(line)));
             new.for_each(|line| job.narrator.warn(line));
-            let is_shown =
-                |_: &String| job.setup.shows_progress && pace.advance(job.began.elapsed());
+            let is_shown = |_: &String| pace.advance(job.began.elapsed());
             if let Some(line) = logins.progress.filter(is_shown) {
                 job.narrator.show(line);
             }

@@ -185,6 +185,13 @@ impl Losses {
             .into_iter()
             .filter_map(|pid| self.advance_guest(core, pid, &mut loss))
             .min();
+        if let pids @ [_, ..] = &loss.killed[killed_before..] {
+            let (pids, node) = (pids.to_vec(), loss.host.name.clone());
+            recover::tell_daemon(
+                &self.services,
+                node::api::daemon::Request::Died { pids, node },
+            );
+        }
         // Only now: the fate of a child depends on where its parent is.
         for pid in &loss.killed[killed_before..] {
             core.kill_guest(*pid);

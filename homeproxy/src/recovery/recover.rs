@@ -166,11 +166,15 @@ fn announce(
             lost.as_secs_f64()
         ),
     });
-    if services.has_daemon {
-        let (node, lost_ms) = (deputy.host.name.clone(), lost.as_millis() as u64);
-        let request = Request::Recovered { pid, node, lost_ms };
-        let tell = move || Client::connect()?.within(TELL_TIMEOUT)?.tell(&request);
-        // The recovery does not depend on the daemon.
-        let _ = sys::thread::spawn("tell-recovery", SMALL_STACK_BYTES, tell);
-    }
+    let (node, lost_ms) = (deputy.host.name.clone(), lost.as_millis() as u64);
+    tell_daemon(services, Request::Recovered { pid, node, lost_ms });
+}
+
+/// Has the node's daemon record an event.
+pub(super) fn tell_daemon(services: &Services, request: Request) {
+    let tell = move || Client::connect()?.within(TELL_TIMEOUT)?.tell(&request);
+    // The job does not depend on the daemon.
+    let _ = services
+        .has_daemon
+        .then(|| sys::thread::spawn("tell-daemon", SMALL_STACK_BYTES, tell));
 }

@@ -93,7 +93,7 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         path_cache: true,
         write_behind: true,
         survive: false,
-        shows_progress: false,
+        audience: Default::default(),
         quiet: false,
         waited_us: 0,
         sharers: None,

@@ -442,9 +442,8 @@ fn named_files_exist() {
 
 #[test]
 fn pages_that_messages_and_comments_name_exist() {
-    let mut files = Vec::from(
-        ["run.sh", "test.sh", "packaging/manuals/homenode.7"].map(|name| root().join(name)),
-    );
+    let mut files =
+        Vec::from(["run.sh", "test.sh", "packaging/homenode.7"].map(|name| root().join(name)));
     for name in [
         "bench",
         "cli",

@@ -1,6 +1,7 @@
 //! mosexec for a detached job: its start, and the process that gives it a new deputy after an outage.
 
 pub(crate) mod collect;
+mod collected;
 mod input;
 
 use std::io::{BufRead, BufReader, Read};
@@ -71,7 +72,7 @@ fn start_runtime(options: &Options, name: &str) -> anyhow::Result<(DetachedJob, 
         Wanted::Ssh(hosts) => hosts,
         Wanted::Named(host) if usual.contains(host) => std::slice::from_ref(host),
         Wanted::Usual if !usual.is_empty() => &usual,
-        _ => bail!("--detach needs an ssh host: name one with --ssh HOST or in HOMENODE_SSH_HOSTS"),
+        _ => bail!("--detach needs an ssh host: name one by `mosctl setup HOST` or --ssh HOST"),
     };
     let (host, way, login) = match options.wanted {
         Wanted::Embedded(node) => (node.to_string(), Way::Embedded, None),

@@ -25,6 +25,8 @@ use crate::shared::{detached, local};
 
 /// Most containers on one host that later jobs can find, each with another view of the files.
 const NAMES: u32 = 8;
+/// How long logins that have only compared hosts wait for the next job of a sweep.
+const CHOICES_WITHIN: Duration = Duration::from_secs(3);
 
 /// The host that the user asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -120,7 +122,7 @@ pub(super) fn connect(options: &Options, job: &Spec) -> anyhow::Result<Choice> {
                     .and_then(Client::status)
                     .ok()
                     .filter(|status| !status.idlest_first().is_empty());
-                let status = status.context("--whole needs a host: name one with --ssh HOST or in HOMENODE_SSH_HOSTS, or see `mosctl doctor` if there is a cluster")?;
+                let status = status.context("--whole needs a host: name one by `mosctl setup HOST` or --ssh HOST, or see `mosctl doctor` if there is a cluster")?;
                 among(options, job, (&status.idlest_first(), "cluster"), || {
                     Ok((Way::Cluster, status, None))
                 })
@@ -153,9 +155,13 @@ pub(super) fn log_in(options: &Options, hosts: &[String]) -> anyhow::Result<(Hel
         },
         via: options.via.as_deref(),
         needs_guests: !options.borrowed.network,
-        shows_progress: options.shows_progress,
+        audience: options.audience,
     };
-    let held = login.shared(Duration::ZERO)?;
+    let held = login.shared(options.linger.min(if hosts.len() > 1 {
+        CHOICES_WITHIN
+    } else {
+        Duration::ZERO
+    }))?;
     let status = Client::of_job(Some(&held.name))?.status()?;
     ensure!(
         status.nodes.len() > 1 || held.warnings.is_empty(),
@@ -164,7 +170,7 @@ pub(super) fn log_in(options: &Options, hosts: &[String]) -> anyhow::Result<(Hel
     );
     held.warnings
         .iter()
-        .for_each(|warning| eprintln!("mosexec: {warning}"));
+        .for_each(|warning| sys::say!("mosexec: {warning}"));
     Ok((held, status))
 }
 

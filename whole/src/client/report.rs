@@ -8,27 +8,27 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use node::host_timeout;
-use node::progress::{self, Pace};
+use node::progress::{self, Pace, size};
 
 use super::Options;
 use crate::shared::job::Work;
-use crate::shared::requests::{Outcome, Started};
+use crate::shared::requests::{Outcome, Started, Transfer};
 use crate::shared::untold::{self, say};
 use crate::shared::wire::Progress;
 use crate::shared::workers::WIDENED;
 
 /// A wait is worth a remark if it has taken more than this part of the job's time.
 const REMARKED_PART: u32 = 5;
+/// The share of its cores from which a host has none to spare.
+const FULL_SHARE: f64 = 0.8;
+/// The shortest time without a wait that ends one.
+const PAUSE_MIN: Duration = Duration::from_secs(3);
 
 pub(super) fn standard_error() -> std::io::Result<File> {
     std::io::stderr()
         .as_fd()
         .try_clone_to_owned()
         .map(File::from)
-}
-
-fn megabytes(bytes: u64) -> String {
-    format!("{:.1} MB", bytes as f64 / 1e6)
 }
 
 fn seconds(time: Duration) -> String {
@@ -94,60 +94,55 @@ pub(super) fn silence(host: &str, wait: Duration) -> String {
     )
 }
 
-/// Shows long waits on the terminal.
+/// Shows long waits.
 pub(super) struct Waits {
-    terminal: Option<File>,
     host: String,
     pace: Pace,
-    since: Option<Instant>,
+    /// When the wait has begun, and the bytes that had crossed the link by then.
+    began: Option<(Instant, u64)>,
+    /// When it has last been seen. A job that computes for a moment between two files still waits.
+    seen: Instant,
 }
 
 impl Waits {
     pub(super) fn new(options: &Options, host: &str) -> Waits {
-        let terminal = options
-            .shows_progress
-            .then(standard_error)
-            .and_then(Result::ok);
         Waits {
-            terminal,
             host: host.to_owned(),
-            pace: Pace::default(),
-            since: None,
+            pace: Pace::new(options.audience),
+            began: None,
+            seen: Instant::now(),
         }
     }
 
-    pub(super) fn show(&mut self, progress: Progress, sent_bytes: u64) {
-        let host = &self.host;
-        let line = match progress {
-            Progress {
-                unsent_bytes: 1.., ..
-            } => Some(format!(
-                "waiting for the job's files from {host}: {} are left",
-                megabytes(progress.unsent_bytes)
-            )),
-            Progress {
-                is_waiting: true, ..
-            } => Some(format!(
-                "the job waits for its files: {} have gone to {host}",
-                megabytes(sent_bytes)
-            )),
-            _ => None,
-        };
-        self.since = line
-            .as_ref()
-            .map(|_| self.since.unwrap_or_else(Instant::now));
-        let is_due = self
-            .pace
-            .advance(self.since.map_or(Duration::ZERO, |since| since.elapsed()));
-        if let Some((terminal, line)) = self
-            .terminal
-            .as_ref()
-            .zip(line)
-            .filter(|(terminal, _)| is_due && progress::takes_lines(terminal))
-        {
-            // The terminal may be gone.
-            let _ = progress::insert(terminal, &line);
+    pub(super) fn show(&mut self, progress: Progress, transfer: &Transfer) {
+        if progress == Progress::default() {
+            return;
         }
+        let (host, crossed) = (&self.host, transfer.sent_bytes + transfer.received_bytes);
+        let has_paused = std::mem::replace(&mut self.seen, Instant::now()).elapsed() > PAUSE_MIN;
+        self.began.take_if(|_| has_paused);
+        let (since, before) = *self.began.get_or_insert((self.seen, crossed));
+        if !self.pace.advance(since.elapsed()) {
+            return;
+        }
+        let rate = size(((crossed - before) as f64 / since.elapsed().as_secs_f64()) as u64);
+        let (sent, unsent) = (size(transfer.sent_bytes), size(progress.unsent_bytes));
+        let line = match &transfer.file {
+            _ if progress.unsent_bytes > 0 => {
+                format!("waiting for the job's files from {host}: {unsent} are left, at {rate}/s")
+            }
+            Some((path, left)) => format!(
+                "the job waits for its files: {sent} have gone to {host}, at {rate}/s; now {}, with up to {} left",
+                node::api::job::shown(path),
+                size(*left)
+            ),
+            None => format!(
+                "the job waits for its files: {sent} have gone to {host}, at {rate}/s; now names of files"
+            ),
+        };
+        standard_error()
+            .iter()
+            .for_each(|errors| progress::show(errors, &line));
     }
 }
 
@@ -178,6 +173,7 @@ pub(super) fn end(
             "waited_calls": outcome.misses,
             "draining_us": micros(outcome.draining),
             "cpu_away_us": micros(outcome.exit.cpu()),
+            "cpu_others_us": micros(outcome.busy.saturating_sub(outcome.exit.cpu())),
             "cpu_home_us": micros(outcome.deputy_cpu),
             "locked_away_us": micros(outcome.locked),
             "locked_home_us": micros(outcome.deputy_locked),
@@ -200,6 +196,8 @@ fn report(
 ) -> String {
     let Started { host, cores, .. } = started;
     let busy = outcome.exit.cpu().as_secs_f64() / elapsed.as_secs_f64();
+    let of_others = outcome.busy.saturating_sub(outcome.exit.cpu());
+    let others = of_others.as_secs_f64() / elapsed.as_secs_f64();
     let rows = [
         (
             "starting",
@@ -217,21 +215,23 @@ fn report(
             format!(
                 "{} calls; {} have gone to {host}",
                 outcome.misses,
-                megabytes(outcome.sent_bytes)
+                size(outcome.sent_bytes)
             ),
         ),
         (
             "changes after the end",
             outcome.draining,
-            format!(
-                "in all {} have come home",
-                megabytes(outcome.received_bytes)
-            ),
+            format!("in all {} have come home", size(outcome.received_bytes)),
         ),
         (
             "CPU time there",
             outcome.exit.cpu(),
             format!("{busy:.1} of {cores} cores"),
+        ),
+        (
+            "other work there",
+            of_others,
+            format!("{others:.1} of {cores} cores"),
         ),
         (
             "CPU time here",
@@ -245,7 +245,9 @@ fn report(
         ),
     ];
     let is_long = |time: Duration| time > elapsed / REMARKED_PART && time > Duration::from_secs(1);
-    let is_narrow = *cores > 1 && busy < 1.2 && is_long(outcome.exit.cpu());
+    let is_crowded =
+        is_long(of_others) && others > busy / 2.0 && others + busy > FULL_SHARE * f64::from(*cores);
+    let is_narrow = !is_crowded && *cores > 1 && busy < 1.2 && is_long(outcome.exit.cpu());
     let program = options
         .command
         .first()
@@ -264,6 +266,10 @@ fn report(
         (
             is_long(outcome.draining),
             "The link bounds what the job leaves: less debug information, or a cable, would help.",
+        ),
+        (
+            is_crowded,
+            "The host is busy with other work: `mosctl status` shows the load of each host.",
         ),
         (
             is_narrow && could_widen,

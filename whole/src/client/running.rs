@@ -194,8 +194,8 @@ impl Job {
 
     fn hear_deputy(&mut self) {
         match self.deputy.as_ref().map(local::receive) {
-            Some(Ok((Reply::Progress(progress, sent_bytes), _))) => {
-                self.waits.show(progress, sent_bytes)
+            Some(Ok((Reply::Progress(progress, transfer), _))) => {
+                self.waits.show(progress, &transfer)
             }
             Some(Ok((Reply::Silent(silence, wait), _))) => {
                 let since = Instant::now().checked_sub(silence);

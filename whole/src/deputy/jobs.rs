@@ -20,7 +20,7 @@ use super::running::Running;
 use super::state::jobs::Job;
 use super::streams::HomeSide;
 use crate::shared::job::{Spec, Work};
-use crate::shared::requests::{Description, Reply, Request, Started, Use};
+use crate::shared::requests::{Description, Purpose, Reply, Request, Started, Use};
 use crate::shared::stream::{End, Stream};
 use crate::shared::view::{self, View};
 use crate::shared::wire::{JobId, StreamId, ToHost};
@@ -66,7 +66,11 @@ fn serve_client(deputy: &Arc<Deputy>, socket: UnixStream) -> io::Result<()> {
         let (request, files) = local::receive(&socket)?;
         // A confined job has a door to its keeper's container.
         let is_task = matches!(&request, Request::Run { spec, .. } if spec.work == Work::Task);
-        if !is_task && deputy.setup.confined.is_some() && lock(&deputy.state).jobs.has_had_keeper {
+        let is_harmless = is_task || matches!(request, Request::Describe);
+        if !is_harmless
+            && deputy.setup.confined.is_some()
+            && lock(&deputy.state).jobs.has_had_keeper
+        {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         match (request, files) {
@@ -89,7 +93,10 @@ fn serve_client(deputy: &Arc<Deputy>, socket: UnixStream) -> io::Result<()> {
                 drop(state);
                 local::send(&socket, &(View::own(shared_memory), used), &[])?
             }
-            (Request::Describe, _) => return local::send(&socket, &describe(deputy), &[]),
+            (Request::Describe, _) => {
+                local::send(&socket, &describe(deputy), &[])?;
+                return local::send(&socket, &purpose(deputy), &[]);
+            }
             (Request::End, _) => {
                 deputy.change(|state| state.container.is_ending = true);
                 drop(deputy.wait(|_| false));
@@ -156,6 +163,20 @@ fn describe(deputy: &Deputy) -> Description {
                 )
                 .as_secs()
         }),
+    }
+}
+
+fn purpose(deputy: &Deputy) -> Purpose {
+    let state = lock(&deputy.state);
+    let commands = state
+        .jobs
+        .by_id
+        .values()
+        .filter(|job| job.work == Work::Command);
+    Purpose {
+        is_over_ssh: deputy.setup.access.way.daemon().is_some(),
+        directories: state.jobs.directories.clone(),
+        commands: commands.map(|job| job.stand_in).collect(),
     }
 }
 
@@ -307,6 +328,7 @@ fn start(
         state.jobs.by_id.insert(id, Job::new(work, mosexec));
         if work != Work::Task {
             state.jobs.untold.clear();
+            state.jobs.note_directory(&directory);
         }
         if !matches!(work, Work::Task | Work::Keeper) {
             state.jobs.last_command = id;

@@ -41,10 +41,13 @@ impl Deputy {
 
     fn hear(self: &Arc<Self>, message: ToHome) -> Result<(), String> {
         match &message {
-            ToHome::Request(_)
-            | ToHome::Fetch {
-                is_awaited: true, ..
-            } => lock(&self.state).link.round_trips += 1,
+            ToHome::Request(_) => lock(&self.state).link.note_wait(None),
+            ToHome::Fetch {
+                node,
+                index,
+                is_awaited: true,
+                ..
+            } => lock(&self.state).link.note_wait(Some((*node, *index))),
             _ => {}
         }
         match message {
@@ -93,6 +96,13 @@ impl Deputy {
                     .map(|job| job.ending.get_or_insert(ending))
             }),
             ToHome::Idle { jobs, after } => self.change(|state| state.jobs.idle = (jobs, after)),
+            ToHome::IsStopped(id, is_stopped) => {
+                _ = lock(&self.state)
+                    .jobs
+                    .by_id
+                    .get_mut(&id)
+                    .map(|job| job.is_stopped = Some((is_stopped, Instant::now())))
+            }
             ToHome::Closing => self.change(|state| state.container.is_closing = true),
             ToHome::Drained => self.change(|state| state.container.has_ended = true),
             ToHome::Progress(progress) => lock(&self.state).container.progress = progress,

@@ -251,6 +251,11 @@ impl Mirror {
         PathBuf::from("/").join(PathBuf::from_iter(names.into_iter().rev()))
     }
 
+    /// Returns the size that a file had when home last looked.
+    pub(crate) fn size(&self, id: NodeId) -> u64 {
+        self.nodes.get(&id).map_or(0, |known| known.stamp.size)
+    }
+
     fn path_at(&self, place: &Place) -> PathBuf {
         self.path(place.dir).join(place.name.as_os_str())
     }

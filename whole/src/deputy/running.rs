@@ -11,12 +11,13 @@ use nix::poll::PollFlags;
 use nix::time::ClockId;
 use node::api::daemon;
 use node::api::job::shown;
+use sys::proc_text::stat::{self, Field};
 use sys::thread::{RankedGuard, lock};
 
 use super::parts::{Deputy, Usage};
 use super::state::State;
 use crate::shared::job::Work;
-use crate::shared::requests::{Outcome, Reply};
+use crate::shared::requests::{Outcome, Reply, Transfer};
 use crate::shared::stream::Stream;
 use crate::shared::wire::{Ending, JobId, Progress};
 use crate::shared::{clock, local, threads, untold};
@@ -79,7 +80,7 @@ impl<'a> Running<'a> {
             let (approval, is_expendable) =
                 (state.link.approval.clone(), state.jobs.is_expendable());
             drop(state);
-
+            self.wake_client(false);
             if self.work == Work::Task && silence.is_some() && is_expendable {
                 deputy.lose("it is silent".to_owned());
                 return None;
@@ -107,11 +108,44 @@ impl<'a> Running<'a> {
                     if std::mem::replace(&mut shown, progress) != Progress::default()
                         || progress != Progress::default()
                     {
-                        let sent_bytes = deputy.traffic.sent_bytes() - self.before.sent_bytes;
-                        self.tell(&Reply::Progress(progress, sent_bytes));
+                        self.tell(&Reply::Progress(progress, self.transfer()));
                     }
                 }
             }
+        }
+    }
+
+    /// mosexec stops with its command. Continues it if somebody else has continued the command, or that `has_ended`.
+    fn wake_client(&self, has_ended: bool) {
+        let job = lock(&self.deputy.state)
+            .jobs
+            .by_id
+            .get(&self.id)
+            .map(|job| (job.stand_in, job.is_stopped));
+        if let Some((pid, Some((is_stopped, since)))) = job
+            && (has_ended || !is_stopped && since.elapsed() < 4 * PROGRESS_EVERY)
+            && stat::field(pid, Field::State) == Some('T')
+        {
+            // It may have been killed.
+            let _ = sys::signal_sets::kill(pid, libc::SIGCONT);
+        }
+    }
+
+    fn transfer(&self) -> Transfer {
+        let (traffic, awaited) = (&self.deputy.traffic, lock(&self.deputy.state).link.awaited);
+        let file = awaited
+            .filter(|_| self.work != Work::Task)
+            .map(|(node, index)| {
+                let mirror = lock(&self.deputy.mirror);
+                let left = mirror
+                    .size(node)
+                    .saturating_sub(index.saturating_mul(replica::CHUNK_BYTES));
+                (mirror.path(node).display().to_string(), left)
+            });
+        Transfer {
+            sent_bytes: traffic.sent_bytes() - self.before.sent_bytes,
+            received_bytes: traffic.received_bytes() - self.before.received_bytes,
+            file,
         }
     }
 
@@ -132,6 +166,7 @@ impl<'a> Running<'a> {
         };
         let ending = (self.wait(has_ended))
             .and_then(|mut state| state.jobs.by_id.get_mut(&id)?.ending.take());
+        self.wake_client(true);
         let mut reply = match ending {
             Some(Ok(ending)) => match self.finish(ending, directory) {
                 Some(outcome) => Reply::Ended(Box::new(outcome)),
@@ -155,6 +190,7 @@ impl<'a> Running<'a> {
         if self.knows_silence && !matches!(reply, Reply::Lost(_)) {
             self.tell(&Reply::Back);
         }
+        self.wake_client(true);
         self.deputy.change(|state| state.jobs.by_id.remove(&id));
         local::send(self.client, &reply, &[]).inspect_err(|_| {
             let lines = match &reply {
@@ -254,6 +290,7 @@ impl<'a> Running<'a> {
             waited: ending.waited,
             misses,
             locked: ending.locked,
+            busy: ending.busy,
             draining,
             sent_bytes: after.sent_bytes.saturating_sub(self.before.sent_bytes),
             received_bytes: after

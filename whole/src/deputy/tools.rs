@@ -138,11 +138,15 @@ fn dump(deputy: &Deputy) -> Vec<String> {
 fn list(deputy: &Deputy) -> Listing {
     let answers = lock(&deputy.state).container.listings;
     deputy.host.send(&ToHost::List);
-    let processes = deputy
-        .wait_within(LIST_WITHIN, |state| state.container.listings > answers)
-        .container
-        .processes
-        .clone();
+    let state = deputy.wait_within(LIST_WITHIN, |state| {
+        state.container.listings > answers || state.link.silence.is_some()
+    });
+    let (processes, is_silent) = (
+        state.container.processes.clone(),
+        state.container.listings == answers,
+    );
+    drop(state);
+    let silence = reasons::Reason::NodeSilent(deputy.setup.host.clone());
     let cut = |text: &str| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
     let describe = |(pid, process): (i32, &Process)| job::Process {
         pid,
@@ -156,14 +160,19 @@ fn list(deputy: &Deputy) -> Listing {
         stay: process.age.as_secs_f64(),
         node: HOME_NODE + 1,
         host: deputy.setup.host.clone(),
-        why: Some(WHY.to_owned()),
-        why_word: Some(WHY_WORD.to_owned()),
+        is_silent,
+        why: Some(if is_silent {
+            silence.to_string()
+        } else {
+            WHY.to_owned()
+        }),
+        why_word: Some(if is_silent { silence.word() } else { WHY_WORD }.to_owned()),
         bound: true,
         cpu: process.cpu.as_secs_f64(),
         cpu_there: Some(process.cpu.as_secs_f64()),
         memory: Some(process.memory_bytes),
         nice: process.nice,
-        state: Some(process.state),
+        state: (!is_silent).then_some(process.state),
         threads: process.threads,
         ..job::Process::default()
     };

@@ -40,6 +40,7 @@ use super::kernel::Kernel;
 use super::points::Points;
 use super::processes::Processes;
 use crate::host::lock_order;
+use crate::shared::job::Work;
 use crate::shared::outbox::Outbox;
 use crate::shared::timed::Timed;
 use crate::shared::wire::{ToHome, Welcome};
@@ -89,6 +90,9 @@ pub(super) struct Costs {
     pub(super) misses: u64,
     /// The time for which each lock has been held that all calls share.
     pub(super) held: [Duration; 3],
+    /// The CPU time of all that runs on the host.
+    pub(super) busy: Duration,
+    pub(super) work: Work,
 }
 
 pub(super) struct State {
@@ -231,12 +235,19 @@ impl Files {
         result
     }
 
-    pub(super) fn costs(&self) -> Costs {
+    pub(super) fn costs(&self, work: Work) -> Costs {
         let ((waited, misses), [fetches, cache]) = (self.waits(), self.chunks.held());
         Costs {
             waited,
             misses,
+            work,
             held: [self.state.held(), fetches, cache],
+            // On a large host that takes as long as the start of a task.
+            busy: if work == Work::Command {
+                node::resources::cpus::busy_time()
+            } else {
+                Duration::ZERO
+            },
         }
     }
 

@@ -9,6 +9,7 @@ pub(super) mod output_locks;
 mod owners;
 mod pids;
 mod points;
+mod privileges;
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -61,6 +62,7 @@ pub(super) fn trap(ids: Ids, loan: &Loan) -> io::Result<OwnedFd> {
     ];
     let native = [mappings::ROW, watchers::ROW, pids::ROW]
         .into_iter()
+        .chain(privileges::ROWS.into_iter().filter(|_| ids.uid != 0))
         .chain(always)
         .chain(locks)
         .chain(owners::rows(ids))
@@ -78,6 +80,7 @@ impl Handlers {
                 (self.output_locks).serve(call, file, wanted, files, questions)
             }),
             libc::SYS_kill => pids::serve(call, &files.processes, questions),
+            libc::SYS_prctl | libc::SYS_setuid | libc::SYS_setresuid => Ok(privileges::serve(call)),
             libc::SYS_mmap => files.mappings.serve(call),
             libc::SYS_inotify_add_watch => watchers::serve(call, files),
             _ => acl::serve(call, files)

@@ -331,7 +331,7 @@ impl Jobs {
     fn serve(&mut self, job: JobId, spec: &Spec) -> anyhow::Result<()> {
         let (detached, work) = (self.detached()?, spec.work);
         let (streams, of_job) = self.open_streams(job, spec)?;
-        let (services, costs) = (Arc::clone(&self.services), self.files.costs());
+        let (services, costs) = (Arc::clone(&self.services), self.files.costs(spec.work));
         let serve = move || {
             let exit = attachment::serve((&services, &detached), work, of_job)
                 .map_err(|error| format!("{error:#}"));
@@ -373,7 +373,7 @@ impl Jobs {
             // Its input outlasts its start.
             streams.clear();
         }
-        let (services, costs) = (Arc::clone(&self.services), self.files.costs());
+        let (services, costs) = (Arc::clone(&self.services), self.files.costs(spec.work));
         local::send(
             &self.container.socket,
             &ToInit::Lead(

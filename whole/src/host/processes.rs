@@ -299,8 +299,7 @@ impl Processes {
             let stat = Stat::of(&text);
             let name = stat.name().filter(|name| *name != LEADER)?.to_owned();
             let words = proc_text::bytes(format!("{directory}/cmdline")).ok()?;
-            let words = String::from_utf8_lossy(&words[..words.len().min(TEXT_BYTES_MAX)])
-                .replace('\0', " ");
+            let words = node::api::job::command_line(&words, &name);
             let time = |field| {
                 Some(Duration::from_millis(
                     stat.get::<u64>(field)? * TICK.as_millis() as u64,

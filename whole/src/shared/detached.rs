@@ -42,7 +42,8 @@ pub struct DetachedJob {
     pub name: String,
     /// Its host as ssh knows that, or the number of a private node.
     pub host: String,
-    pub(crate) is_embedded: bool,
+    /// Whether it is a private node.
+    pub is_embedded: bool,
     pub(crate) has_host_network: bool,
     pub(crate) runtime: Detached,
     /// The beginning of its command line.

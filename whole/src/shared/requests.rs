@@ -22,7 +22,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// The first two and their answers never change: mosctl asks the deputies of other releases, too.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// The answer is a [`Description`].
+    /// The answer is a [`Description`]. The container's [`Purpose`] may follow.
     Describe,
     /// The deputy closes the connection when the container has ended.
     End,
@@ -52,8 +52,7 @@ pub(crate) enum Reply {
     /// The first one. Without it the job has not begun, and may be given to another container. Comes with the
     /// [dirty list](crate::shared::dirty_list).
     Started(Started),
-    /// With the bytes that have gone to the host since the job's start.
-    Progress(Progress, u64),
+    Progress(Progress, Transfer),
     /// The host has been silent for the first time, and is waited for the second in all. If the client shuts its socket down now,
     /// the job is given up.
     Silent(Duration, Duration),
@@ -88,6 +87,16 @@ pub(crate) struct Started {
     pub(crate) ends_at_logout: bool,
 }
 
+/// What crosses the link.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Transfer {
+    /// Since the job's start.
+    pub(crate) sent_bytes: u64,
+    pub(crate) received_bytes: u64,
+    /// The file that a call has last waited for, and its bytes behind that place.
+    pub(crate) file: Option<(String, u64)>,
+}
+
 /// The end of a job. Figures include the container's other jobs of that time.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Outcome {
@@ -104,6 +113,7 @@ pub(crate) struct Outcome {
     pub(crate) waited: Duration,
     pub(crate) misses: u64,
     pub(crate) locked: Duration,
+    pub(crate) busy: Duration,
     /// The time from the end of the command until its changes were at home.
     pub(crate) draining: Duration,
     pub(crate) sent_bytes: u64,
@@ -128,6 +138,17 @@ pub struct Description {
     pub ends_in_s: Option<u64>,
 }
 
+/// What a container is used for.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Purpose {
+    /// Whether its host is an ssh host.
+    pub is_over_ssh: bool,
+    /// The working directories of its latest jobs.
+    pub directories: Vec<std::path::PathBuf>,
+    /// The pid of the mosexec of each whole job that runs in it.
+    pub commands: Vec<i32>,
+}
+
 /// One of this user's containers.
 #[derive(Debug, Serialize)]
 pub struct Container {
@@ -136,6 +157,9 @@ pub struct Container {
     /// Its state.
     #[serde(flatten)]
     pub description: Description,
+    /// Its use.
+    #[serde(flatten)]
+    pub work: Purpose,
 }
 
 pub(crate) fn address(name: &str) -> io::Result<SocketAddr> {
@@ -171,6 +195,9 @@ pub fn containers() -> anyhow::Result<Vec<Container>> {
         Ok(Container {
             name: name.to_owned(),
             description: local::receive(&socket)?.0,
+            work: local::receive(&socket)
+                .map(|(work, _)| work)
+                .unwrap_or_default(),
         })
     };
     Ok(names

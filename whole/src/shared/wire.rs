@@ -22,7 +22,7 @@ pub use crate::shared::saved::Summary;
 pub use crate::shared::sockets::{Binding, Endpoint, Kind, News, Notice, Twin};
 
 /// Changes with any of these messages.
-pub const VERSION: u16 = 13;
+pub const VERSION: u16 = 14;
 /// The numbers in the first frame of each lane.
 pub const CONTROL_LANE: u64 = 1;
 pub const LOG_LANE: u64 = 2;
@@ -242,6 +242,8 @@ pub enum ToHome {
     Drained,
     /// What jobs wait for, if that has changed.
     Progress(Progress),
+    /// The command of a job has stopped, or continues.
+    IsStopped(JobId, bool),
     Processes(Vec<Process>),
     /// Asks for the ids of *shadows*: processes at home that stand for these.
     Shadow(Vec<Identity>),
@@ -288,6 +290,8 @@ pub struct Ending {
     pub misses: u64,
     /// The time for which the host's busiest lock has been held.
     pub locked: Duration,
+    /// The CPU time that all processes of the host have used meanwhile.
+    pub busy: Duration,
     /// Files that it was writing when it was killed, with mosexec or with the container.
     pub incomplete: Vec<NodeId>,
 }

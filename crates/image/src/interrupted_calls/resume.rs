@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::io;
 use std::time::Duration;
 
-use sys::errno::{ERESTARTNOHAND, RESTARTS};
+use sys::errno::{ERESTART_RESTARTBLOCK, ERESTARTNOHAND, RESTARTS};
 use sys::proc_text::set_field;
 use sys::ptrace::SignalFields;
 use sys::ptrace::{self, Registers};
@@ -18,8 +18,8 @@ use crate::interrupted_calls::wait_start::{Seen, stops_of};
 use crate::interrupted_calls::{
     FOREVER, Rest, SYS_IO_PGETEVENTS, Shortened, Unfinished, after_wait, arguments, copies,
     from_its_arguments, is_about_to_call, keep_endless, low_water, memory_of, mmsg, now_ns,
-    of_call, of_socket, receive_all, return_from_call, says_how_long, set_arguments, short_reads,
-    shorten, stand_before_rest, with_mask,
+    of_call, of_socket, receive_all, remaining_time_address, return_from_call, says_how_long,
+    set_arguments, short_reads, shorten, stand_before_rest, with_mask,
 };
 
 /// For a call whose wait is limited by its socket: sets that limit to the rest of the wait.
@@ -217,6 +217,29 @@ impl Shortenings {
         };
         self.running.insert(tid, running);
         Ok(())
+    }
+
+    /// Has thread `tid`, which a signal has stopped, continue its sleep by a call that can migrate, instead of by
+    /// restart_syscall(2). That takes a sleep of which the kernel has written the remaining time.
+    pub fn stopped_by_signal(&mut self, tid: i32) -> io::Result<()> {
+        let regs = ptrace::registers(tid)?;
+        let (nr, mut bytes) = (regs.orig_rax as u32, [0; 16]);
+        let is_cut = regs.rax as i64 == ERESTART_RESTARTBLOCK && !self.is_running(tid);
+        let at = remaining_time_address(nr, &arguments(&regs)).filter(|_| is_cut);
+        if !at.is_some_and(|at| memory_of(tid)(at, &mut bytes)) {
+            return Ok(());
+        }
+        let left = u128::from_le_bytes(bytes);
+        let left_ns = (left as u64)
+            .saturating_mul(1_000_000_000)
+            .saturating_add((left >> 64) as u64);
+        self.prepare(
+            tid,
+            Some(Unfinished::new(
+                nr,
+                Rest::Until(now_ns().saturating_add(left_ns)),
+            )),
+        )
     }
 
     /// Notes the call that thread `tid` repeats on this node when it is resumed with these registers.

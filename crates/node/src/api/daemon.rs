@@ -112,6 +112,13 @@ pub enum Request {
         /// Age of the snapshot from which it continues.
         lost_ms: u64,
     },
+    /// Processes have ended with their host.
+    Died {
+        /// The processes.
+        pids: Vec<i32>,
+        /// Name of the host.
+        node: String,
+    },
     /// Take no guests any more, or take them again.
     Drain {
         /// Whether guests are refused.
@@ -136,11 +143,6 @@ pub enum Request {
     },
     /// What the command of `--via` has said since the job began.
     LastWords,
-    /// The lasting directories of the ssh hosts.
-    Lasting {
-        /// The names of those that are to be removed.
-        unwanted: Vec<String>,
-    },
     /// Test the connections with all other nodes.
     Examine,
     /// Asks for the guests of other nodes' jobs that run here.
@@ -188,8 +190,6 @@ pub enum Reply {
     Cache(Vec<Cached>),
     /// To [`Request::LastWords`].
     LastWords(Vec<String>),
-    /// To [`Request::Lasting`].
-    Lasting(Vec<crate::lasting::Lasting>),
     /// A line for the user, before the reply to [`Request::Hold`].
     Notice(String),
     /// To [`Request::Examine`]: each other node.
@@ -507,7 +507,7 @@ impl Client {
         let hosts = crate::ssh_hosts::configured().unwrap_or_default();
         ensure!(
             hosts.is_empty(),
-            "no node daemon runs here, and your ssh hosts need none: they are {}, and `mosctl nodes` shows their state",
+            "no node daemon runs here, and your ssh hosts need none: they are {}, and `mosctl status` shows their state",
             hosts.join(", ")
         );
         let paths: Vec<String> = paths
@@ -587,7 +587,7 @@ impl Client {
             let reply = serde_json::from_str::<Result<Reply, String>>(&reply)
                 .unwrap_or_else(|_| Err(NOT_UNDERSTOOD.to_owned()));
             match reply.map_err(release::explained)? {
-                Reply::Notice(line) => eprintln!("{line}"),
+                Reply::Notice(line) => sys::say!("{line}"),
                 reply => return Ok((reply, reader)),
             }
         }

@@ -169,6 +169,24 @@ pub fn shown(text: &str) -> String {
         .collect()
 }
 
+/// Returns the command line of a process with this `name`, as a shell would read it. `words`: as in proc_pid_cmdline(5).
+pub fn command_line(words: &[u8], name: &str) -> String {
+    let words = words.strip_suffix(&[0]).unwrap_or(words);
+    let text = String::from_utf8_lossy(&words[..words.len().min(TEXT_BYTES_MAX)]);
+    // A program may replace all its words by a title.
+    let has_words = text.trim_end_matches('\0').contains('\0');
+    let quoted = |word: &str| match word.is_empty() || word.contains([' ', '\t', '\n', '\'', '"']) {
+        true => format!("'{}'", word.replace('\'', r"'\''")),
+        false => word.to_owned(),
+    };
+    let line = match has_words {
+        true => Vec::from_iter(text.split('\0').map(quoted)).join(" "),
+        false if words.is_empty() => format!("[{name}]"),
+        false => text.trim_end_matches('\0').to_owned(),
+    };
+    line[..line.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
+}
+
 /// A job's processes.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Listing {
@@ -301,6 +319,9 @@ pub struct Process {
     pub last_move: Option<Move>,
     /// Seconds since it began or came there.
     pub stay: f64,
+    /// Whether its host does not answer, so that its state and its figures are not known.
+    #[serde(default)]
+    pub is_silent: bool,
     /// Whether the process is in transit.
     pub moving: bool,
     /// Reason why the process cannot move, or could not at the last attempt; `None`: it may move.

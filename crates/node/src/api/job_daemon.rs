@@ -110,8 +110,8 @@ pub struct SshJob {
     pub via: Option<String>,
     /// Whether a host is refused that cannot run guests. A container with its network needs less.
     pub needs_guests: bool,
-    /// Whether a long wait for them is shown on the terminal.
-    pub shows_progress: bool,
+    /// Who is told of long waits.
+    pub audience: crate::progress::Audience,
     /// For how long its logins wait for the next job; `None`: they serve no other.
     pub linger: Option<Duration>,
 }

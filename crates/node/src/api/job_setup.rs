@@ -64,8 +64,8 @@ pub struct Setup {
     pub verbose: bool,
     /// Whether those lines include the figures behind each decision (`-vv`).
     pub figures: bool,
-    /// Whether standard error is a terminal on which long waits and idle hosts are shown.
-    pub shows_progress: bool,
+    /// Who is told of long waits.
+    pub audience: crate::progress::Audience,
     /// Whether the user wants no hints (`--quiet`).
     pub quiet: bool,
     /// Time for which mosexec has waited for the nodes.

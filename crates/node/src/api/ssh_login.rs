@@ -10,7 +10,7 @@ use nix::sched::sched_getaffinity;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::{Pid, geteuid};
 
-use super::daemon::Request;
+use super::daemon::{Client, Request};
 use super::job_daemon::{Awaited, Held, SSH, SshJob, connect, hold, hold_by, start};
 use crate::{config_file, linger};
 
@@ -29,8 +29,8 @@ pub struct Login<'a> {
     pub via: Option<&'a str>,
     /// See [`SshJob::needs_guests`].
     pub needs_guests: bool,
-    /// Whether a long wait for them is shown on the terminal.
-    pub shows_progress: bool,
+    /// Who is told of long waits.
+    pub audience: crate::progress::Audience,
 }
 
 impl Login<'_> {
@@ -54,15 +54,23 @@ impl Login<'_> {
         }
         let digest = self.digest()?;
         let names = Vec::from_iter((0..NAMES).map(|number| name(digest ^ number)));
-        if let Some(held) = names.iter().find_map(|name| self.join(name, linger)) {
+        let join = || names.iter().find_map(|name| self.join(name, linger));
+        if let Some(held) = join() {
             return Ok(held);
         }
-        let is_free = |name: &&String| matches!(connect(name), Ok(None));
-        match names.iter().find(is_free) {
-            Some(name) if self.start(name, Some(linger)).is_ok() => hold_new(name),
-            // Another job has just taken the name. Any other error comes again.
-            _ => self.private(),
+        for name in &names {
+            match connect(name) {
+                Ok(None) if self.start(name, Some(linger)).is_ok() => return hold_new(name),
+                // Another job may just have taken the name.
+                _ => {
+                    if let Some(held) = self.join(name, linger) {
+                        return Ok(held);
+                    }
+                }
+            }
         }
+        // An error of the start comes again.
+        self.private()
     }
 
     fn start(&self, name: &str, linger: Option<Duration>) -> anyhow::Result<()> {
@@ -72,7 +80,7 @@ impl Login<'_> {
             awaited: self.awaited,
             needs_guests: self.needs_guests,
             via: self.via.map(str::to_owned),
-            shows_progress: self.shows_progress,
+            audience: self.audience,
             linger,
         };
         let job = serde_json::to_string(&job)?;
@@ -80,12 +88,7 @@ impl Login<'_> {
     }
 
     fn join(&self, name: &str, linger: Duration) -> Option<Held> {
-        let daemon = connect(name).ok()??;
-        let owner = getsockopt(&daemon.0, PeerCredentials).ok()?.uid();
-        let awaited = self.awaited;
-        let request =
-            (owner == geteuid().as_raw()).then_some(Request::Share { awaited, linger })?;
-        hold_by(daemon, name, &request).ok()?
+        share(name, self.awaited, linger)
     }
 
     /// The daemon measures home's cores and memory by its own affinity and cgroup, and reconnects through the agent.
@@ -102,6 +105,24 @@ impl Login<'_> {
         )
             .hash(&mut digest);
         Ok(digest.finish())
+    }
+}
+
+fn share(name: &str, awaited: Awaited, linger: Duration) -> Option<Held> {
+    let daemon = connect(name).ok()??;
+    let owner = getsockopt(&daemon.0, PeerCredentials).ok()?.uid();
+    let request = (owner == geteuid().as_raw()).then_some(Request::Share { awaited, linger })?;
+    hold_by(daemon, name, &request).ok()?
+}
+
+/// Has this user's logins to a `host` end with their last jobs.
+pub fn dismiss(host: &str) {
+    for digits in sys::proc_text::abstract_listeners(SSH).unwrap_or_default() {
+        let name = format!("{SSH}{digits}");
+        let status = Client::of_job(Some(&name)).and_then(Client::status);
+        if status.is_ok_and(|status| status.nodes.iter().any(|node| node.name == host)) {
+            share(&name, Awaited::Unknown, Duration::ZERO);
+        }
     }
 }
 

@@ -1,5 +1,7 @@
 //! The CPUs of this machine, and the threads that want them.
 
+use std::time::Duration;
+
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
 use protocol::messages::cpus::CpuNumbers;
@@ -34,6 +36,23 @@ pub fn workers() -> u32 {
     let allowed = affinity(0).len() as u32;
     let quota = Quota::own().map_or(allowed, |quota| quota.cores.ceil() as u32);
     quota.min(allowed).max(1)
+}
+
+/// Returns the time for which the CPUs that the caller may use have worked, for any process.
+pub fn busy_time() -> Duration {
+    let (text, allowed) = (
+        sys::proc_text::read("/proc/stat").unwrap_or_default(),
+        affinity(0),
+    );
+    let ticks = |line: &str| {
+        let mut numbers = line.strip_prefix("cpu")?.split(' ').map(str::parse::<u64>);
+        let cpu = u16::try_from(numbers.next()?.ok()?)
+            .ok()
+            .filter(|cpu| allowed.contains(cpu));
+        // user, nice and system
+        cpu.and(numbers.take(3).sum::<Result<u64, _>>().ok())
+    };
+    Duration::from_secs(text.lines().filter_map(ticks).sum()) / procfs::ticks_per_second() as u32
 }
 
 /// Keeps thread `tid` on these CPUs.

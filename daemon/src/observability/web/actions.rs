@@ -99,7 +99,14 @@ impl Actions {
         };
         let id = (process.pid, process.began);
         let send = move |_: &Daemon| actions::signal(id, signal as i32);
-        self.carry_out(process, format!("got {signal}"), send).await
+        let done = match &process.host {
+            host if process.is_silent => {
+                format!("been sent {signal}, which waits until node {host} answers")
+            }
+            _ if process.is_away => format!("been sent {signal}"),
+            _ => format!("got {signal}"),
+        };
+        self.carry_out(process, done, send).await
     }
 
     /// Runs `act`, after which a process has `done` something, and waits a moment for that.

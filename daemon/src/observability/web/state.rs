@@ -67,8 +67,9 @@ pub(super) struct Process {
     pub(super) uid: u32,
     pub(super) home: String,
     /// Name of the node on which it runs.
-    host: String,
-    is_away: bool,
+    pub(super) host: String,
+    pub(super) is_away: bool,
+    pub(super) is_silent: bool,
     state: Option<char>,
     /// In per cent of a core.
     cpu: f64,
@@ -149,6 +150,7 @@ impl Process {
             name: name(process),
             uid: process.uid,
             is_away: process.node != HOME_NODE,
+            is_silent: process.is_silent,
             state: process.state,
             cpu: row.percent_cpu,
             time: process.cpu,

@@ -8,7 +8,7 @@ use node::api::job_daemon::Awaited;
 use sys::thread::lock;
 
 use super::waiting::is_awaited;
-use super::{Host, Hosts, Status};
+use super::{Host, Hosts, LOOK_EVERY, Status};
 use crate::ssh::tunnel::DOUBT_AFTER;
 
 impl Host {
@@ -32,6 +32,13 @@ impl Hosts {
             && self.is_detached.load(SeqCst)
             && self.are_sound()
             && self.all.iter().any(is_of_use)
+    }
+
+    /// Waits until the job that has started the daemon has got its hosts, or `has_left`.
+    pub(crate) fn await_first_job(&self, has_left: impl Fn() -> bool) {
+        let is_over =
+            || lock(&self.linger).is_none() || self.is_detached.load(SeqCst) || has_left();
+        while !self.wait(LOOK_EVERY, is_over) {}
     }
 
     /// Takes in a further job, which waits for the `awaited` hosts, and after which the logins `linger`. Returns its warnings.

@@ -139,7 +139,12 @@ impl<'a> Login<'a> {
 
     async fn start_daemon(&self, ssh: &Ssh, pipes: &mut Pipes) -> anyhow::Result<bool> {
         let Some(via) = &self.hosts.via else {
-            return self.bootstrap(ssh, pipes, "host").await;
+            let part = if self.hosts.is_in_sandbox {
+                "sandbox"
+            } else {
+                "host"
+            };
+            return self.bootstrap(ssh, pipes, part).await;
         };
         ssh.queue(pipes, self.daemon.me, via).await?;
         self.hosts.messages.get_or_init(|| ssh.messages());

@@ -10,7 +10,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use node::api::daemon::{Logins, Reply};
 use node::api::job_daemon::Awaited;
 use node::api::json_line;
-use node::progress::{self, Pace};
+use node::progress::{self, Audience, Pace};
 use sys::thread::lock;
 
 use super::last_login::LastLogin;
@@ -99,11 +99,18 @@ impl Host {
     }
 }
 
+fn tell(client: &UnixStream, line: String) -> anyhow::Result<()> {
+    Ok(json_line::write(
+        client,
+        &Ok::<_, String>(Reply::Notice(line)),
+    )?)
+}
+
 impl Hosts {
     /// Waits until each awaited host is up or has failed, or `client` has ended. Returns a line for each that has failed.
     pub(crate) fn await_nodes(&self, client: &UnixStream) -> anyhow::Result<Vec<String>> {
         let awaited = || self.all.iter().filter(|host| host.is_awaited);
-        let (mut since, mut pace) = (Instant::now(), Pace::default());
+        let (mut since, mut pace) = (Instant::now(), Pace::new(self.audience));
         while !self.wait(LOOK_EVERY, || !awaited().any(Host::is_logging_in)) {
             let has_ended = poll(
                 &mut [PollFd::new(client.as_fd(), PollFlags::POLLIN)],
@@ -111,17 +118,15 @@ impl Hosts {
             ) != Ok(0);
             ensure!(!has_ended, "mosexec has ended");
             self.pass_notices_on(client)?;
-            match terminal()
-                .filter(|own| self.shows_progress && progress::takes_lines(own))
-                .zip(self.progress(awaited()))
-            {
-                // The terminal may be gone.
-                Some((own, line)) if pace.advance(since.elapsed()) => {
-                    _ = progress::insert(&own, &line)
-                }
-                Some(_) => {}
+            let is_prompting = terminal().is_some_and(|own| !progress::takes_lines(&own));
+            match self.progress(awaited()).filter(|_| !is_prompting) {
                 // Time at a prompt does not count.
                 None => since = Instant::now(),
+                Some(_) if !pace.advance(since.elapsed()) => {}
+                Some(line) if self.audience == Audience::Log => {
+                    tell(client, format!("mosexec: {line}"))?
+                }
+                Some(line) => terminal().iter().for_each(|own| progress::show(own, &line)),
             }
         }
         self.pass_notices_on(client)?;
@@ -148,8 +153,7 @@ impl Hosts {
 
     fn pass_notices_on(&self, client: &UnixStream) -> anyhow::Result<()> {
         let lines = self.messages.get().map(Messages::take).unwrap_or_default();
-        let tell = |line| json_line::write(client, &Ok::<_, String>(Reply::Notice(line)));
-        Ok(lines.into_iter().try_for_each(tell)?)
+        lines.into_iter().try_for_each(|line| tell(client, line))
     }
 
     /// Returns a line for each host that has failed, for a job that starts.

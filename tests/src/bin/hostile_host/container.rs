@@ -409,6 +409,7 @@ pub(super) fn run(setup: &RuntimeSetup, outside: &str, port: u16) {
         waited: Duration::ZERO,
         misses: 0,
         locked: Duration::ZERO,
+        busy: Duration::ZERO,
         incomplete: Vec::new(),
     };
     container.tell(&ToHome::Ended(1, Ok(ending)));

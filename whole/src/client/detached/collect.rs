@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 
 use anyhow::{Context, anyhow, bail};
 
-use super::{connect, connect_again, options_for, run};
+use super::{collected, connect, connect_again, options_for, run};
 use crate::client::signals::Signals;
 use crate::client::{Options, report};
 use crate::shared::detached::{FORGOTTEN, NOT_TAKEN, Record, STILL_SAVING, UNFETCHED};
@@ -25,6 +25,7 @@ struct Attachment<'a> {
     offset: u64,
     /// Problems that the record lacks.
     problems: Vec<String>,
+    copy: collected::Draft,
 }
 
 /// Has the host remove the job's output, and then removes its `record`. After a failure the next `--attach` does.
@@ -80,9 +81,9 @@ impl Attachment<'_> {
         collector: Collector,
     ) -> anyhow::Result<Option<Progress>> {
         let outputs = outputs();
-        let show = |descriptor: u8, bytes: &[u8]| match &outputs[usize::from(descriptor != 1)] {
-            Some(file) => (&*file).write_all(bytes),
-            None => Ok(()),
+        let show = |descriptor, bytes: &[u8]| {
+            (descriptor != output::NOTICE).then(|| self.copy.add(descriptor, bytes));
+            show(&outputs, descriptor, bytes)
         };
         let (reader, writer) = std::io::pipe().context("make a pipe")?;
         let spec = Spec::of(Work::Attach {
@@ -124,6 +125,18 @@ fn outputs() -> [Option<File>; 2] {
         .map(|fd| fd.try_clone_to_owned().ok().map(File::from))
 }
 
+fn show(outputs: &[Option<File>; 2], descriptor: u8, bytes: &[u8]) -> std::io::Result<()> {
+    (outputs[usize::from(descriptor != 1)].iter()).try_for_each(|mut file| file.write_all(bytes))
+}
+
+/// Returns the exit code of a wait `status`, or dies of its signal.
+fn end_as(status: i32) -> anyhow::Result<i32> {
+    if libc::WIFSIGNALED(status) {
+        Signals::catch(0)?.die_of(libc::WTERMSIG(status));
+    }
+    Ok(libc::WEXITSTATUS(status))
+}
+
 /// Fetches the job's saved changes through its `deputy`. `None`: the deputy or its host is lost.
 fn fetch(deputy: &UnixStream) -> anyhow::Result<Option<Progress>> {
     let errors = Vec::from_iter(report::standard_error().map(Into::into));
@@ -139,7 +152,24 @@ fn fetch(deputy: &UnixStream) -> anyhow::Result<Option<Progress>> {
 /// Why the job cannot be reached, and what to do.
 pub fn attach(options: &Options, name: &str, cancels: bool) -> anyhow::Result<i32> {
     sys::process::default_action(libc::SIGPIPE);
-    let record = Record::open(name)?;
+    let record = Record::open(name);
+    if let Some((file, status)) = (record.is_err() && !cancels)
+        .then(|| collected::open(name))
+        .flatten()
+    {
+        if !options.is_quiet {
+            say(&[format!(
+                "{name} has been collected before: this is its output again"
+            )]);
+        }
+        let outputs = outputs();
+        output::replay(file, &mut 0, |descriptor, bytes| {
+            show(&outputs, descriptor, bytes)
+        })
+        .context("write the job's output")?;
+        return end_as(status);
+    }
+    let record = record?;
     // A new deputy tells the host that.
     let work = Work::Attach {
         offset: 0,
@@ -157,6 +187,7 @@ pub fn attach(options: &Options, name: &str, cancels: bool) -> anyhow::Result<i3
         cancels,
         offset: 0,
         problems: Vec::new(),
+        copy: collected::Draft::new(),
     };
     let (mut collector, mut has_connected) = (Collector::new(cancels), false);
     let status = loop {
@@ -175,6 +206,7 @@ pub fn attach(options: &Options, name: &str, cancels: bool) -> anyhow::Result<i3
                     .iter()
                     .flatten()
                     .for_each(|file| _ = file.sync_data());
+                own.copy.keep(name, status);
                 forget(options, &own.record);
                 break status;
             }
@@ -196,8 +228,5 @@ pub fn attach(options: &Options, name: &str, cancels: bool) -> anyhow::Result<i3
             ]),
         }
     };
-    if libc::WIFSIGNALED(status) {
-        Signals::catch(0)?.die_of(libc::WTERMSIG(status));
-    }
-    Ok(libc::WEXITSTATUS(status))
+    end_as(status)
 }

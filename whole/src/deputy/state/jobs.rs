@@ -1,6 +1,8 @@
 //! The container's jobs, and the problems that they are to tell.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 
 use foldhash::HashMap;
 use replica::{ANYBODY, Seq};
@@ -12,6 +14,7 @@ use crate::shared::wire::{Ending, JobId};
 
 /// Most problems that wait for a job to tell them.
 const PROBLEMS_MAX: usize = 40;
+const DIRECTORIES_MAX: usize = 16;
 
 #[derive(Default)]
 pub(crate) struct Jobs {
@@ -20,6 +23,8 @@ pub(crate) struct Jobs {
     /// The last job that is no part of a job at home.
     pub(crate) last_command: JobId,
     pub(crate) has_had_keeper: bool,
+    /// Where the latest jobs have started.
+    pub(crate) directories: Vec<PathBuf>,
     /// No process is left of the jobs up to this one, and their changes end with this entry.
     pub(crate) idle: (JobId, Seq),
     /// Problems that have come while no job ran.
@@ -34,6 +39,8 @@ pub(crate) struct Job {
     pub(crate) stand_in: i32,
     /// Whether it waits for none of its changes any more: home has applied them, or the user has given it up.
     pub(crate) is_finished: bool,
+    /// Whether its command is stopped, and since when that is known. `None`: it has never been.
+    pub(crate) is_stopped: Option<(bool, Instant)>,
     pub(crate) ending: Option<Result<Ending, String>>,
     pub(crate) problems: Vec<String>,
 }
@@ -43,6 +50,7 @@ impl Job {
         Job {
             work,
             stand_in,
+            is_stopped: None,
             is_finished: false,
             ending: None,
             problems: Vec::new(),
@@ -65,6 +73,13 @@ impl Jobs {
             .iter()
             .filter(|(_, job)| !job.is_finished && !matches!(job.work, Work::Keeper | Work::Task));
         jobs.map(|(id, _)| *id).collect()
+    }
+
+    pub(crate) fn note_directory(&mut self, directory: &Path) {
+        let directory = PathBuf::from(&*directory.to_string_lossy());
+        self.directories.retain(|other| *other != directory);
+        self.directories.insert(0, directory);
+        self.directories.truncate(DIRECTORIES_MAX);
     }
 
     /// Marks a job as finished. Returns those that are not.

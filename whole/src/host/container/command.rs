@@ -13,6 +13,8 @@ use super::fetch::{self, Saved};
 use crate::shared::job::{FAILED, NOT_FOUND, Spec, Work};
 use crate::shared::workers::add_workers;
 
+/// Tells a whole job the name of its host.
+const HOST_VARIABLE: &str = "HOMENODE_HOST";
 /// As of env(1).
 const CANNOT_EXECUTE: i32 = 126;
 
@@ -31,16 +33,21 @@ pub(crate) fn execute(mut spec: Spec, files: Vec<OwnedFd>, saved: &Saved) -> i32
             number.unwrap_or_else(node::resources::cpus::workers),
         );
     }
+    if matches!(spec.work, Work::Command | Work::Detach) {
+        spec.environment.retain(|(name, _)| name != HOST_VARIABLE);
+        spec.environment
+            .push((HOST_VARIABLE.into(), spec.host.clone().into()));
+    }
     let entry = |(name, value): &(OsString, OsString)| {
         CString::new([name.as_bytes(), b"=", value.as_bytes()].concat()).ok()
     };
     sys::exec::set_environment(spec.environment.iter().filter_map(entry).collect());
     if let Err(error) = place(&spec, files) {
-        eprintln!("mosexec: give the command its descriptors: {error}");
+        sys::say!("mosexec: give the command its descriptors: {error}");
         return FAILED;
     }
     if let Some(Err(error)) = spec.is_confined.then(sys::privileges::drop_all) {
-        eprintln!("mosexec: drop the capabilities of the command: {error}");
+        sys::say!("mosexec: drop the capabilities of the command: {error}");
         return FAILED;
     }
     umask(Mode::from_bits_truncate(spec.umask));
@@ -75,7 +82,7 @@ pub(crate) fn execute(mut spec: Spec, files: Vec<OwnedFd>, saved: &Saved) -> i32
         None => sys::exec::replace(&command),
     };
     let errno = nix::errno::Errno::from_raw(error.raw_os_error().unwrap_or(libc::EINVAL));
-    eprintln!(
+    sys::say!(
         "mosexec: {}: {}",
         command
             .first()

@@ -42,6 +42,8 @@ pub(crate) enum Report {
     Executed,
     /// It has ended, and other processes run on.
     Outlived,
+    /// The command has stopped, or continues.
+    IsStopped(bool),
     /// The console is closed. This process group, or else each process, is stopped, and is killed when the runtime has
     /// answered.
     Abandoned(Option<i32>),
@@ -200,11 +202,15 @@ impl Leader {
         let children = Pending::open(signal_sets::of(libc::SIGCHLD))?;
         let status = loop {
             children.take();
-            match signal_sets::changed_child()? {
+            match signal_sets::changed_child_also(libc::WCONTINUED)? {
                 // An orphan of a detached job.
                 Some((pid, _)) if pid != self.command => {}
                 Some((_, status)) if libc::WIFSTOPPED(status) => {
+                    local::send(socket, &Report::IsStopped(true), &[])?;
                     self.tell(&FromLeader::Stopped(libc::WSTOPSIG(status)))
+                }
+                Some((_, status)) if libc::WIFCONTINUED(status) => {
+                    local::send(socket, &Report::IsStopped(false), &[])?
                 }
                 Some((_, status)) => break status,
                 None => self.serve(&children, socket),

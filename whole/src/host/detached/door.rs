@@ -137,7 +137,7 @@ impl Door {
                 move |stream, _place| _ = porter.admit(stream),
             );
         })?;
-        eprintln!("{}", serde_json::to_string(&address)?);
+        sys::say!("{}", serde_json::to_string(&address)?);
         sys::process::discard(0..3)?;
         Ok(Door(door))
     }

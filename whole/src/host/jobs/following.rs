@@ -69,6 +69,10 @@ pub(super) fn follow(
                 });
             }
             Ok((Report::Executed, _)) => executed(),
+            Ok((Report::IsStopped(is_stopped), _)) => services
+                .files
+                .home
+                .send(&ToHome::IsStopped(job, is_stopped)),
             Ok((Report::Outlived, _)) => {
                 (services.detached.iter()).for_each(|job| job.note_outlived())
             }
@@ -113,7 +117,7 @@ pub(super) fn conclude(
     let files = &services.files;
     let after = services.conclude();
     streams.iter().for_each(|stream| stream.conclude());
-    let costs = files.costs();
+    let costs = files.costs(before.work);
     let held = costs
         .held
         .iter()
@@ -126,6 +130,7 @@ pub(super) fn conclude(
         waited: costs.waited - before.waited,
         misses: costs.misses - before.misses,
         locked: held.max().unwrap_or_default(),
+        busy: costs.busy.saturating_sub(before.busy),
         incomplete,
     });
     files.actors.end(job);

@@ -3,6 +3,7 @@
 /** Requests at once. A browser has six connections, and samples need some. */
 const AT_ONCE = 3;
 const DRAG_FROM_PIXELS = 6;
+const DOUBLE_CLICK_MS = 500;
 const SIGNALS = {
   SIGTERM: 'ask it to end', SIGINT: 'interrupt it, as Ctrl-C does', SIGHUP: 'hang up', SIGKILL: 'kill it',
   SIGSTOP: 'stop it', SIGCONT: 'continue it', SIGQUIT: 'quit, with a core dump', SIGUSR1: 'its own meaning',
@@ -73,7 +74,9 @@ function openMove() {
   const targets = selection(), nodes = allNodes();
   if (!targets.length) return;
   const reasons = nodes.map(node => refusal(targets, node));
-  if (reasons.every(Boolean)) return say(`${who(targets)} cannot move: ${reasons.at(-1)}.`, true);
+  const others = reasons.filter((_, at) => nodes[at].state !== 'absent' && nodes[at].name !== targets[0].host);
+  const telling = others.length ? others : ['there is no other node'];
+  if (reasons.every(Boolean)) return say(`${who(targets)} cannot move: ${[...new Set(telling)].join('; ')}.`, true);
   const option = (node, at) =>
     Object.assign(new Option(`${node.name}: ${reasons[at] ?? `load ${loadText(node)}`}`), { disabled: !!reasons[at] });
   choose({ verb: 'Move', targets, what: 'To node', options: nodes.map(option), then: at => move(targets, nodes[at]) });
@@ -83,12 +86,15 @@ function openSignal() {
   const targets = selection(), names = Object.keys(SIGNALS);
   if (!targets.length) return;
   const options = names.map(name => new Option(`${name}: ${SIGNALS[name]}`, name));
-  const then = at => act('signal', targets, names[at], `got ${names[at]}`);
+  const then = at => act('signal', targets, names[at], `${targets.some(it => it.is_away) ? 'been sent' : 'got'} ${names[at]}`);
   choose({ verb: 'Signal', targets, what: 'Signal', options, then });
 }
 
 $('open-move').onclick = openMove;
 $('open-signal').onclick = openSignal;
+/** When a click has last closed the dialog. The second half of a double click must not hit the row below. */
+let closedAt = -Infinity;
+$('choice').onpointerup = () => { closedAt = performance.now(); };
 $('choice-cancel').onclick = () => $('choice').close();
 $('choice-options').onkeydown = event => {
   if (event.key !== 'Enter') return;
@@ -122,7 +128,7 @@ function endDrag() {
 
 $('rows').onpointerdown = event => {
   const process = event.target.closest('.process')?.process;
-  if (process && !event.button) drag = { process, x: event.clientX, y: event.clientY, targets: null };
+  if (process && !event.button && performance.now() - closedAt > DOUBLE_CLICK_MS) drag = { process, x: event.clientX, y: event.clientY, targets: null };
 };
 addEventListener('pointermove', event => {
   // A finger scrolls.

@@ -18,9 +18,9 @@ const isCut = command => new Blob([command]).size >= COMMAND_BYTES_MAX - 3;
 const COLUMNS = [
   { name: 'pid', title: 'PID', width: 9, style: 'number' },
   { name: 'name', title: 'Name', width: 18, style: 'name' },
+  { name: 'host', title: 'Node', width: 9 },
   { name: 'user', title: 'User', width: 8 },
   { name: 'home', title: 'Home', width: 9 },
-  { name: 'host', title: 'Node', width: 9 },
   { name: 'kind', title: 'Kind', width: 6.5, style: 'faint', text: kind => KINDS[kind] },
   { name: 'status', title: 'State', width: 9 },
   { name: 'cpu', title: '%CPU', width: 8, style: 'number', text: tenths, largestFirst: true },
@@ -30,7 +30,9 @@ const COLUMNS = [
   { name: 'directory', title: 'Directory', width: 24, style: 'path' },
   { name: 'command', title: 'Arguments', width: 24, grows: true },
 ];
-const FILTERED = ['pid', 'name', 'user', 'home', 'host', 'status', 'directory', 'command'];
+const FILTERED = ['pid', 'name', 'user', 'home', 'host', 'directory', 'command'];
+/** These match only as whole words: `sleep` is a program, and not every process that is sleeping. */
+const FILTERED_WHOLE = ['status', 'kind'];
 
 let order = { column: COLUMNS.find(column => column.name === 'cpu'), sign: -1 };
 /** Name of the only node whose processes are shown, or null. */
@@ -59,7 +61,7 @@ function list(isSteady = false) {
   const passes = process => {
     if (kind && process.kind !== kind || onlyNode !== null && process.host !== onlyNode) return false;
     const text = words.length ? FILTERED.map(name => process[name]).join(' ').toLowerCase() : '';
-    return words.every(word => text.includes(word));
+    return words.every(word => text.includes(word) || FILTERED_WHOLE.some(name => process[name] === word));
   };
   const places = new Map(isSteady ? listed.map((process, at) => [process.key, at]) : []);
   const place = process => places.get(process.key) ?? places.size;

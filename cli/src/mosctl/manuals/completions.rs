@@ -11,27 +11,27 @@ const ADDITIONS: [(Shell, &str, &str); 6] = [
     (
         Shell::Bash,
         "mosexec",
-        include_str!("../completions/mosexec.bash"),
+        include_str!("completions/mosexec.bash"),
     ),
     (
         Shell::Bash,
         "mosmigrate",
-        include_str!("../completions/mosmigrate.bash"),
+        include_str!("completions/mosmigrate.bash"),
     ),
     (
         Shell::Bash,
         "mosctl",
-        include_str!("../completions/mosctl.bash"),
+        include_str!("completions/mosctl.bash"),
     ),
     (
         Shell::Fish,
         "mosexec",
-        include_str!("../completions/mosexec.fish"),
+        include_str!("completions/mosexec.fish"),
     ),
     (
         Shell::Fish,
         "mosmigrate",
-        include_str!("../completions/mosmigrate.fish"),
+        include_str!("completions/mosmigrate.fish"),
     ),
     (
         Shell::Fish,
