@@ -4,11 +4,9 @@
 //! that a guest can see finds every change of which that message could tell: [`Delegations::recall_changed`].
 
 pub(crate) mod delegable;
-pub(crate) mod file_servers;
 pub(crate) mod files;
 pub(crate) mod history;
 mod mounts;
-mod network_mounts;
 mod notifier;
 mod private_descriptors;
 pub(crate) mod reservations;

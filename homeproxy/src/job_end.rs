@@ -66,9 +66,6 @@ pub(crate) fn await_helpers(job: &Job) {
 
 /// Executes this program anew, to release thread `tid`. If that fails, the end of this process releases it.
 pub(crate) fn release(tid: i32) {
-    if crate::delegations::file_servers::is_any_silent() {
-        return detach(tid);
-    }
     let _ = Command::new("/proc/self/exe")
         .arg0("homenode-homeproxy")
         .args([RELEASE, &tid.to_string()])

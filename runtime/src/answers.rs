@@ -250,11 +250,7 @@ pub(crate) fn around_forwarded(
         // The mapping may be gone again at its next call.
         worker.supervisor.files.connect_to_guests(thread);
     }
-    let verdict = with_ticket(worker, thread, (row, args), (ask, call.as_ref()), execute);
-    if verdict.result().is_some() && row.may_inform(args) {
-        worker.supervisor.files.inform(thread, call.as_ref());
-    }
-    verdict
+    with_ticket(worker, thread, (row, args), (ask, call.as_ref()), execute)
 }
 
 /// Returns to home the rights that a call needs there, has `execute` make it, and takes the delegations of its reply.

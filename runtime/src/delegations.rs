@@ -1,7 +1,5 @@
 //! The [`vfs::Client`] of this host behind its lock, and the two numbers that order other lanes against its own.
 
-pub(crate) mod news;
-
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::SeqCst};
 use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};

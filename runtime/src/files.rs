@@ -18,7 +18,7 @@ use vfs::Client;
 use vfs::call::{Call, Command};
 use vfs::client::{Answer, Backlog, Caller, Isolation, SignalCount, TableId};
 
-use crate::delegations::{Delegations, news};
+use crate::delegations::Delegations;
 use crate::guest::Thread;
 use crate::lanes::client::CallLane;
 use crate::round_trip;
@@ -96,9 +96,8 @@ impl Files {
         let process = &thread.process;
         let (memory, signals) = (&process.memory, SignalCount(process.signals.arrivals()));
         let isolation = match memory.is_shared(thread.outer, &self.local) {
-            true if memory.apart().is_some() => Isolation::SharedAnywhere,
-            true => Isolation::SharedHere(news::count()),
-            false if !memory.is_own() => Isolation::Vfork(signals),
+            true => Isolation::Shared,
+            false if !memory.is_own() => Isolation::Vfork,
             false => Isolation::Private(signals),
         };
         Caller {
@@ -109,13 +108,6 @@ impl Files {
             may_write: memory.apart().is_none(),
             isolation,
         }
-    }
-
-    /// Records that a call which was not answered from the cache may have told `thread` something. `call`: what it is, if it is
-    /// about files.
-    pub(crate) fn inform(&self, thread: &Thread, call: Option<&Call>) {
-        let caller = self.caller(thread);
-        self.delegations.with(|client| client.inform(&caller, call));
     }
 
     /// Whether home may have yet to make a logged write of the process of `thread` to a pipe.

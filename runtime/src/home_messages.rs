@@ -10,7 +10,6 @@ use reasons::Reason;
 
 use crate::arrival::Arrival;
 use crate::background::STACK_BYTES;
-use crate::delegations::news;
 use crate::inbox::Order;
 use crate::migration::{files, images, precopy, templates};
 use crate::supervisor::Supervisor;
@@ -37,7 +36,6 @@ fn receive(supervisor: &Arc<Supervisor>, mut receiver: Receiver) {
             Ok(ToHost::Files { number }) => files::start(supervisor, number),
             Ok(ToHost::Object { object, news }) => {
                 let (files, home) = (&supervisor.files.local, &supervisor.home);
-                news::add();
                 supervisor
                     .shared_memory
                     .objects

@@ -42,12 +42,8 @@ fn mounted(options: &str, script: &str, program: &str) -> Option<u32> {
 }
 
 #[test]
-fn files_are_cached_unless_the_mount_forbids_it() {
-    let Some(cached) = round_trips("rw", "") else {
-        return;
-    };
-    assert!(cached < 1000, "{cached}");
-    assert!(round_trips("attr_timeout=0", "") > Some(4000));
+fn no_host_caches_what_another_machine_can_change() {
+    assert!(round_trips("rw", "").is_none_or(|trips| trips > 3000));
 }
 
 #[test]

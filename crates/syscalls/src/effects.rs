@@ -107,15 +107,4 @@ impl Row {
         let all = self.args.iter().zip(args);
         all.filter_map(|(kind, fd)| (*kind == crate::Arg::Fd).then_some(*fd as i32))
     }
-
-    /// Whether the result of a call can tell that another process has got to some point.
-    pub fn may_inform(&self, args: &[u64; 6]) -> bool {
-        let is_about_itself = match self.name {
-            "fcntl" | "ioctl" => self.effect_of(args) == Effect::Inspects,
-            "close" | "rt_sigaction" | "uname" | "sysinfo" | "sched_getaffinity" => true,
-            "getrlimit" | "prlimit64" | "getrusage" | "times" => true,
-            _ => self.needs == Some(Needs::View),
-        };
-        !is_about_itself
-    }
 }

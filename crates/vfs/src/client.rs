@@ -14,7 +14,6 @@ mod observations;
 mod pending;
 mod readahead;
 mod reads;
-mod validity;
 mod writes;
 
 use std::collections::hash_map::Entry;
@@ -26,7 +25,7 @@ use foldhash::{HashMap, HashSet};
 use crate::call::Call;
 use crate::messages::{Ask, DATA_MAX, Delegation, DelegationId, Digest, Granted, Op, Update, Want};
 pub use blocks::Piece;
-pub use caller::{Caller, Isolation, NewsCount, SignalCount};
+pub use caller::{Caller, Isolation, SignalCount};
 use dentries::Dentries;
 use fd_table::FdTable;
 pub use fences::{Fence, Scope};
@@ -136,8 +135,6 @@ struct Shared {
     observations: observations::Numbers,
     /// Tables that have changed since the last tick.
     dirty: HashSet<TableId>,
-    /// When the last reply to any table has [informed](validity) its process.
-    informed_at: Duration,
 }
 
 impl Shared {
@@ -228,11 +225,6 @@ impl Client {
             ..*caller
         };
         let shared = &mut self.shared;
-        table.note_signals(shared, caller);
-        if table.is_stale(shared, caller, call) {
-            table.stamp(shared, caller);
-            return Err(Ask::default());
-        }
         match *call {
             Call::Lookup { query, .. } if !shared.options.resolves_paths => {
                 Err(table.ask_for_result(query))
@@ -274,7 +266,6 @@ impl Client {
                         .extend(size.and_then(|size| blocks.whole(id, size)));
                 }
                 Update::Data { .. } => {}
-                Update::Valid(id, stamp) => dentries.validate(id, stamp),
                 Update::RevokeCredit => self.revoke_credit(),
             }
         }

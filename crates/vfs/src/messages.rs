@@ -1,7 +1,6 @@
 //! What home and a host say to each other. Paths of delegations are [canonical](crate::path).
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -40,8 +39,6 @@ pub enum Update {
     Prefetch(DelegationId),
     /// Ends all write credit.
     RevokeCredit,
-    /// A delegation with a [term](Delegation::term) was right at some moment after this [`Op::Stamp`].
-    Valid(DelegationId, Duration),
 }
 
 /// The rights of a host over one path, or over one open file.
@@ -56,8 +53,6 @@ pub struct Delegation {
     pub inode: Option<Inode>,
     /// It has changed so lately that a signal which preceded the change may still be in transit.
     pub is_recent: bool,
-    /// If other machines can change it unnoticed: for how long an [`Update::Valid`] holds.
-    pub term: Option<Duration>,
 }
 
 /// A file of any type, with the rights that are delegated over it.
@@ -67,7 +62,7 @@ pub struct Inode {
     pub kind: Kind,
     /// Whether access(2) allows `X_OK`.
     pub is_executable: bool,
-    /// Home has it open for reading, or has a copy, so guests may open it.
+    /// Home has it open for reading, so guests may open it.
     pub is_open: bool,
     /// It is a regular file whose content and digest a host gets only after an open, and keeps only in memory.
     pub is_private: bool,
@@ -190,8 +185,6 @@ pub enum Op {
     Barrier,
     /// Paths that the program with this number has used.
     Used { program: u32, paths: Vec<Want> },
-    /// The host's time. Home revalidates each delegation with a [term](Delegation::term) before it is next granted.
-    Stamp(Duration),
     /// What the lookups of a process have found.
     Observed { pid: i32, report: Report },
 }

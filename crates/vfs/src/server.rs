@@ -1,7 +1,6 @@
 //! Home's side: which host holds which delegation, and what a change recalls.
 
 mod prefetch;
-mod revalidation;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +23,7 @@ pub type HostId = u64;
 /// that is made at home.
 pub trait FileSystem {
     /// Examines a canonical path whose directory is watched, as delegation `id`. The result has no attributes, listing
-    /// or digest. `None`: it cannot be delegated, or it `is_guess` and might make home wait for a server that the job does not use.
+    /// or digest. `None`: it cannot be delegated, or it `is_guess` and has changed lately.
     fn examine(
         &mut self,
         id: DelegationId,
@@ -32,16 +31,14 @@ pub trait FileSystem {
         need: Need,
         is_guess: bool,
     ) -> Option<Delegation>;
-    /// Examines a delegation with a term again. Returns whether the path names the same, unchanged but for a directory's entries.
-    fn is_unchanged(&mut self, id: DelegationId) -> bool;
     /// Returns the attributes, unless they keep changing.
     fn attrs(&mut self, id: DelegationId) -> Option<Attrs>;
     /// Whether a directory has not changed lately, so that its entries are worth a delegation.
     fn is_settled(&self, id: DelegationId) -> bool;
     /// Returns the entries of a directory, unless they exceed `bytes_max`.
     fn list(&mut self, id: DelegationId, bytes_max: usize) -> Option<Listing>;
-    /// Identifies the content of a regular file. Also returns whether hosts [may open](Inode::is_open) it now.
-    fn content(&mut self, id: DelegationId) -> (Content, bool);
+    /// Identifies the content of a regular file.
+    fn content(&mut self, id: DelegationId) -> Content;
     /// Ends the watch.
     fn unwatch(&mut self, id: DelegationId);
     /// Closes the file, which no host uses any more.
@@ -115,7 +112,6 @@ pub struct Server<F> {
     batches: HashMap<HostId, Batch>,
     last_id: DelegationId,
     prefetcher: prefetch::Prefetcher,
-    revalidation: revalidation::Revalidation,
 }
 
 impl Delegation {
@@ -149,7 +145,6 @@ impl<F: FileSystem> Server<F> {
             batches: HashMap::default(),
             last_id: 0,
             prefetcher: prefetch::Prefetcher::default(),
-            revalidation: revalidation::Revalidation::default(),
         }
     }
 
@@ -182,16 +177,12 @@ impl<F: FileSystem> Server<F> {
                 self.is_held_by(host, *id) && self.inode(*id).is_some_and(Inode::is_directory)
             })
         };
-        let has_terms = !self.revalidation.is_empty();
         let (start, rest) = path::split(text)
-            .filter(|(directory, _)| !has_terms && is_held(directory))
+            .filter(|(directory, _)| is_held(directory))
             .unwrap_or((b"", text));
         let mut last = Vec::new();
         let resolved = path::resolve(start, rest, true, |at| {
             at.clone_into(&mut last);
-            if has_terms && let Some(&id) = self.by_path.get(at) {
-                self.revalidate(id);
-            }
             let id = self.find(at, need, false)?;
             let component = self.granted.get(&id)?.delegation.component();
             if matches!(component, Component::Symlink(_)) {
@@ -227,7 +218,6 @@ impl<F: FileSystem> Server<F> {
             path: None,
             inode,
             is_recent: false,
-            term: None,
         };
         self.insert(Need::Open, delegation);
         self.send(host, id);
@@ -245,9 +235,6 @@ impl<F: FileSystem> Server<F> {
         }
         self.last_id += 1;
         let delegation = self.files.examine(self.last_id, at, need, is_guess)?;
-        if delegation.term.is_some() {
-            self.revalidation.add(self.last_id);
-        }
         if let (None, Some((directory, name))) = (&delegation.inode, path::split(at))
             && let Some(id) = self.by_path.get(directory)
             && let Some(parent) = self.granted.get_mut(id)
@@ -261,9 +248,7 @@ impl<F: FileSystem> Server<F> {
 
     fn insert(&mut self, need: Need, delegation: Delegation) {
         let is_closed = |inode: &Inode| !inode.is_open && matches!(inode.kind, Kind::File { .. });
-        let is_attrs_only = need == Need::Attrs
-            && delegation.term.is_none()
-            && delegation.inode.as_ref().is_some_and(is_closed);
+        let is_attrs_only = need == Need::Attrs && delegation.inode.as_ref().is_some_and(is_closed);
         let id = delegation.id;
         let granted = Granted {
             delegation,
@@ -320,10 +305,8 @@ impl<F: FileSystem> Server<F> {
                 size,
                 content: Content::Unexamined,
             }) => {
-                let (content, is_open) = self.files.content(id);
-                self.upgrade(id, |inode| {
-                    (inode.kind, inode.is_open) = (Kind::File { size, content }, is_open)
-                });
+                let content = self.files.content(id);
+                self.upgrade(id, |inode| inode.kind = Kind::File { size, content });
             }
             _ => self.list(id, LISTING_MAX),
         }
@@ -353,9 +336,6 @@ impl<F: FileSystem> Server<F> {
         if is_due {
             let update = Update::Grant(Box::new(granted.delegation.clone()));
             self.push(host, update);
-        }
-        if let Some(stamp) = self.revalidation.take_stamp(host, id) {
-            self.push(host, Update::Valid(id, stamp));
         }
         is_due
     }
@@ -469,7 +449,6 @@ impl<F: FileSystem> Server<F> {
         };
         let (hosts, delegation) = (granted.hosts(), granted.delegation);
         self.files.unwatch(id);
-        self.revalidation.remove(id);
         if let Some(path) = &delegation.path {
             self.by_path.remove(path);
         }

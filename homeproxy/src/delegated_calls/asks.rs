@@ -1,6 +1,5 @@
 //! The delegations that come with the reply to a forwarded call, or with an image.
 
-use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::Seek;
 use std::os::fd::{AsFd, AsRawFd};
@@ -11,12 +10,11 @@ use std::sync::atomic::Ordering::SeqCst;
 use nix::fcntl::{FcntlArg, fcntl};
 use sys::limits::{self, RLIMIT_FSIZE, UNLIMITED};
 use sys::pidfd;
-use sys::thread::lock;
 use vfs::attrs::Attrs;
 use vfs::messages::{Ask, AskFile, Content, DelegationId, Granted, Kind, Need, OpenFile, Opened};
 
 use super::{pipes, view};
-use crate::delegations::files::{attrs_at, attrs_of};
+use crate::delegations::files::attrs_of;
 use crate::delegations::reservations::{Credit, credit_max};
 use crate::file_facts::file_systems;
 use crate::job::Job;
@@ -66,23 +64,14 @@ fn open_file(job: &Job, thread: &DeputyThread, fd: i32, asked: AskFile) -> Optio
     // By its name first: closing a copy would flush a file on a network file system, and consume its error.
     let link = format!("/proc/{}/fd/{fd}", deputy.pid);
     let system = file_systems::kind_at(link.as_ref())?;
-    // The link has the mode of the descriptor.
-    let only_reads = || fs::symlink_metadata(&link).is_ok_and(|meta| meta.permissions().readonly());
     // In a container, a file that counts CPUs may be a regular one.
     job.procfs.cpus.file(thread, fd).is_none().then_some(())?;
     let may_be_written = || {
         fs::metadata(&link)
             .is_ok_and(|meta| meta.file_type().is_fifo() || meta.rdev() == NULL_DEVICE)
     };
-    let reads_network = || {
-        only_reads().then_some(())?;
-        let mount = attrs_at(&CString::new(link.as_str()).ok()?)?.mount();
-        let files = &mut lock(&job.delegations.state).server.files;
-        files.mounts.get(mount)?.term
-    };
     let is_local = sys::file_systems::is_local(system);
-    (is_local || asked.writers.is_some() && may_be_written() || reads_network().is_some())
-        .then_some(())?;
+    (is_local || asked.writers.is_some() && may_be_written()).then_some(())?;
     let mut theirs = File::from(pidfd::getfd(deputy.pidfd.as_fd(), fd).ok()?);
     let flags = fcntl(&theirs, FcntlArg::F_GETFL)
         .ok()
@@ -145,8 +134,8 @@ fn for_reading(
     let (id, ours, is_hashed) = job.delegations.grant(host, |server| {
         let named = (path.as_ref().filter(|_| resolves))
             .and_then(|path| server.grant(host.number, path.as_os_str().as_bytes(), Need::Open));
-        let named = named
-            .filter(|id| server.files.is_same(*id, attrs) && server.files.readable(*id).is_some());
+        let named =
+            named.filter(|id| server.files.is_same(*id, attrs) && server.files.file(*id).is_some());
         let id = named.or_else(|| {
             (attrs.kind() == libc::S_IFREG).then_some(())?;
             server.grant_open(host.number, |files, id| {
@@ -160,7 +149,7 @@ fn for_reading(
                 ..
             }
         );
-        let ours = server.files.readable(id)?;
+        let ours = server.files.file(id)?;
         Some((id, ours, is_hashed))
     })?;
     // A file with a digest is fetched whole or not at all, so that the host can store it.

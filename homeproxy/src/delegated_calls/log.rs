@@ -77,14 +77,12 @@ fn apply(
     rtt: impl Fn() -> Duration,
 ) -> Result<(), &'static str> {
     let (delegations, deputy) = (&job.delegations, |pid| job.deputies.deputy_at(host, pid));
-    let open =
-        |id, how: fn(&crate::delegations::files::Files, DelegationId) -> Option<Arc<File>>| {
-            let server = &lock(&delegations.state).server;
-            server
-                .is_known_to(host.number, id)
-                .then(|| how(&server.files, id))?
-        };
-    let file = |id| open(id, crate::delegations::files::Files::file);
+    let file = |id| {
+        let server = &lock(&delegations.state).server;
+        server
+            .is_known_to(host.number, id)
+            .then(|| server.files.file(id))?
+    };
     match op {
         Op::Want(want) if want.path.len() > 2 * PATH_MAX => return Err("a path that is too long"),
         Op::Want(_) if !host.may_resolve.load(SeqCst) => {
@@ -99,13 +97,11 @@ fn apply(
             bytes,
         } => {
             deputy(pid).inspect(|deputy| deputy.traffic().add_bytes(bytes, 0));
-            match open(id, crate::delegations::files::Files::readable) {
+            match file(id) {
                 Some(file) => read(job, host, (id, &file), offset, bytes),
-                // It has lost its name on a network file system.
                 None => delegations.with(|state| state.server.recall(id)),
             }
         }
-        Op::Stamp(stamp) => lock(&delegations.state).server.stamp(host.number, stamp),
         Op::Forget(id) => delegations.with(|state| state.server.forget(host.number, id)),
         Op::Write {
             pid,

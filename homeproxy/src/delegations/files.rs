@@ -1,8 +1,6 @@
 //! Home's file system, as the [`vfs::Server`] sees it. Everything is watched before it is examined, and its directory
 //! before it.
 
-mod network;
-
 use std::collections::HashMap;
 use std::ffi::{CStr, CString, OsStr, OsString};
 use std::fs::{self, File};
@@ -28,7 +26,6 @@ use vfs::messages::{
 use vfs::server::{Change, FileSystem};
 
 use super::Neighbours;
-use super::files::network::NetworkPath;
 use super::mounts::Mounts;
 use super::notifier::Notifier;
 use crate::file_facts::file_systems;
@@ -96,9 +93,6 @@ pub(crate) struct Files {
     open: HashMap<DelegationId, Arc<File>>,
     /// For each pipe, an epoll set that is ready when the pipe has no reader.
     pipes: HashMap<DelegationId, OwnedFd>,
-    /// Those on network file systems, and the bytes of their copies.
-    network: HashMap<DelegationId, NetworkPath>,
-    copied_bytes: u64,
     /// Number of delegations, and most watches and open files.
     count: usize,
     most: usize,
@@ -210,25 +204,7 @@ impl Files {
 
     /// Returns an open file, also after its recall.
     pub(crate) fn file(&self, id: DelegationId) -> Option<Arc<File>> {
-        self.original(id)
-            .or_else(|| self.network.get(&id)?.substitute())
-    }
-
-    /// The same for reading its content.
-    pub(crate) fn readable(&self, id: DelegationId) -> Option<Arc<File>> {
-        let copy = self.network.get(&id).and_then(|known| known.copy.clone());
-        copy.or_else(|| self.can_reach(id).then(|| self.original(id))?)
-    }
-
-    fn can_reach(&self, id: DelegationId) -> bool {
-        self.network
-            .get(&id)
-            .is_none_or(|known| self.mounts.can_reach(&known.path))
-    }
-
-    fn original(&self, id: DelegationId) -> Option<Arc<File>> {
-        let kept = self.open.get(&id).cloned();
-        kept.or_else(|| self.network.get(&id)?.open().map(Arc::new))
+        self.open.get(&id).cloned()
     }
 
     /// Whether delegation `id` is of the file with these attributes.
@@ -327,11 +303,7 @@ impl Files {
         is_kept: impl FnOnce(&Files, &File) -> bool,
     ) -> Option<Inode> {
         let is_own = is_own(before);
-        let is_overlay = self
-            .mounts
-            .get(before.mount())
-            .filter(|mount| mount.term.is_none())?
-            .is_overlay;
+        let is_overlay = self.mounts.get(before.mount())?.is_overlay;
         ((is_own || is_trusted(&path, before)) && !self.is_shared(&path)).then_some(())?;
         let (file, watcher) = (mapped_files::open(os(&path)).ok()?, self.watcher()?);
         let is_kept = is_kept(self, &file);
@@ -378,7 +350,7 @@ impl Files {
         let mut inode = self.add_regular(id, link_to(theirs)?, attrs, |_, _| true)?;
         path.inspect(|path| self.expose(&mut inode, id, path));
         if attrs.size() > DATA_MAX {
-            inode.kind = regular(self.watched.get(&id)?.attrs, self.content(id).0);
+            inode.kind = regular(self.watched.get(&id)?.attrs, self.content(id));
         }
         inode.attrs = self.watched.get(&id).map(|watched| watched.attrs);
         self.count += 1;
@@ -413,7 +385,6 @@ impl Files {
     }
 
     fn current(&self, id: DelegationId) -> Option<Attrs> {
-        self.can_reach(id).then_some(())?;
         match self.open.get(&id) {
             Some(file) => attrs_of(file),
             None => link_attrs(&self.watched.get(&id)?.path).ok(),
@@ -459,44 +430,28 @@ impl FileSystem for Files {
         let path = c_path(canonical)?;
         let is_below = |directory: &PathBuf| Path::new(os(&path)).starts_with(directory);
         (!self.excluded.iter().any(is_below)).then_some(())?;
-        self.mounts.can_reach(&path).then_some(())?;
+        self.mounts.is_local(&path).then_some(())?;
         let parent = || attrs_at(&c_path(vfs::path::split(canonical)?.0)?);
-        let (mut before, is_absent) = match link_attrs(&path) {
+        let (before, is_absent) = match link_attrs(&path) {
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => (parent()?, true),
             found => (found.ok()?, false),
         };
         let mount = self.mounts.get(before.mount())?;
-        if need == Need::Open && before.kind() == libc::S_IFREG && mount.term.is_none() {
+        if need == Need::Open && before.kind() == libc::S_IFREG {
             self.mounts.count_open(before.mount());
         }
-        let (mut is_recent, is_busy) =
-            (age(&before) < SETTLED, self.mounts.is_busy(before.mount()));
-        let mut on_network = None;
-        if mount.term.is_some() {
-            let parent = parent().filter(|parent| !is_guess || parent.mount() == before.mount())?;
-            if !is_absent {
-                before = network::fresh_attrs(&path).ok()?;
-            }
-            // A rename may leave a time only in the directory.
-            is_recent = age(&before).min(age(&parent)) < network::SETTLED;
-            let attrs = (!is_absent).then_some(before);
-            on_network = Some(NetworkPath::new(path.clone(), attrs, mount.is_fuse));
-        }
+        let (is_recent, is_busy) = (age(&before) < SETTLED, self.mounts.is_busy(before.mount()));
         let own = Events::IN_DONT_FOLLOW;
         let mut inode = match before.kind() {
             _ if is_absent => None,
             libc::S_IFDIR => {
-                let file = (is_busy && !mount.is_automounter)
+                let file = is_busy
                     .then(|| open_with(&path, libc::O_DIRECTORY | libc::O_NOFOLLOW))
                     .flatten();
                 let check = |_: &mut Files, path: &CStr| {
                     Some((link_attrs(path).ok()?, Kind::Directory(None)))
                 };
-                let mut inode =
-                    self.add((id, path), (own | ENTRIES, OnOpen::Ignore), file, check)?;
-                inode.is_open =
-                    inode.is_open || on_network.as_ref().and_then(NetworkPath::open).is_some();
-                Some(inode)
+                Some(self.add((id, path), (own | ENTRIES, OnOpen::Ignore), file, check)?)
             }
             libc::S_IFLNK if mount.follows_links => {
                 // fs.protected_symlinks.
@@ -505,13 +460,6 @@ impl FileSystem for Files {
                 let target = fs::read_link(os(&path)).ok()?.into_os_string().into_vec();
                 let check = |_: &mut Files, _: &CStr| Some((before, Kind::Symlink(target)));
                 Some(self.add((id, path), (own | TIMES, OnOpen::Ignore), None, check)?)
-            }
-            libc::S_IFREG if on_network.is_some() => {
-                (age(&before) >= network::SETTLED && !self.is_shared(&path)).then_some(())?;
-                let check =
-                    |_: &mut Files, _: &CStr| Some((before, regular(before, Content::Unexamined)));
-                let events = own | Events::IN_MODIFY | Events::IN_CLOSE_WRITE;
-                Some(self.add((id, path), (events, OnOpen::Ignore), None, check)?)
             }
             libc::S_IFREG if !is_recent || !is_guess && is_own(&before) => {
                 let is_wanted =
@@ -527,18 +475,12 @@ impl FileSystem for Files {
             self.expose(file, id, OsStr::from_bytes(canonical).as_ref());
         }
         self.count += 1;
-        self.network.extend(on_network.map(|known| (id, known)));
         Some(Delegation {
-            term: mount.term,
             id,
             path: Some(canonical.to_vec()),
             inode,
             is_recent,
         })
-    }
-
-    fn is_unchanged(&mut self, id: DelegationId) -> bool {
-        self.can_reach(id) && self.network.get(&id).is_some_and(NetworkPath::is_unchanged)
     }
 
     fn attrs(&mut self, id: DelegationId) -> Option<Attrs> {
@@ -562,12 +504,7 @@ impl FileSystem for Files {
     }
 
     fn list(&mut self, id: DelegationId, bytes_max: usize) -> Option<Listing> {
-        self.can_reach(id).then_some(())?;
-        // A network file system revalidates a listing at the open.
-        let opened = match self.network.get(&id) {
-            Some(known) => known.open()?.into(),
-            None => self.original(id)?,
-        };
+        let opened = self.file(id)?;
         let mut directory = &*opened;
         attrs_of(directory).filter(|attrs| attrs.size() <= 2 * bytes_max as u64)?;
         directory.rewind().ok()?;
@@ -581,16 +518,8 @@ impl FileSystem for Files {
         None
     }
 
-    fn content(&mut self, id: DelegationId) -> (Content, bool) {
-        let is_reached = self.can_reach(id);
-        let file = match self.network.get_mut(&id) {
-            Some(known) => known
-                .read(is_reached)
-                .map(Arc::new)
-                .inspect(|_| self.copied_bytes += known.copied_bytes()),
-            None => self.original(id),
-        };
-        let has_copy = self.network.get(&id).is_some_and(|of| of.copy.is_some());
+    fn content(&mut self, id: DelegationId) -> Content {
+        let file = self.file(id);
         let mut hash = || {
             let (attrs, file) = (self.watched.get(&id)?.attrs, file.as_ref()?);
             let mount = self.mounts.get(attrs.mount())?;
@@ -603,8 +532,7 @@ impl FileSystem for Files {
                 is_dense: lseek(file, 0, Whence::SeekHole) == Ok(attrs.size() as i64),
             })
         };
-        let content = hash().map_or(Content::Unhashed, Content::Hashed);
-        (content, has_copy || self.open.contains_key(&id))
+        hash().map_or(Content::Unhashed, Content::Hashed)
     }
 
     fn unwatch(&mut self, id: DelegationId) {
@@ -620,16 +548,13 @@ impl FileSystem for Files {
 
     fn close(&mut self, id: DelegationId) {
         self.open.remove(&id);
-        self.copied_bytes -= self.network.remove(&id).map_or(0, |of| of.copied_bytes());
     }
 
     fn load(&self) -> f64 {
         let watches =
             self.watched.len().max(self.count / PATHS_PER_WATCH) as f64 / self.most.max(1) as f64;
         let files = self.open.len().min(self.watched.len()) as f64 / self.files_max.max(1) as f64;
-        watches
-            .max(files)
-            .max(self.copied_bytes as f64 / network::COPIES_BYTES_MAX as f64)
+        watches.max(files)
     }
 
     fn changes(&mut self) -> Vec<Change> {

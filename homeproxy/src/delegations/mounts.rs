@@ -1,15 +1,14 @@
 //! The mounts whose files can be delegated: proc_pid_mountinfo(5).
 
-use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 use std::ffi::{CStr, CString, OsStr};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use sys::file_systems::Class;
 use sys::proc_text::mountinfo;
 
-use super::file_servers::FileServers;
 use super::files::attrs_at;
 use crate::file_facts::writers;
 
@@ -24,12 +23,6 @@ pub(crate) struct Mount {
     pub(super) follows_links: bool,
     /// A lease misses [some writers](writers::has_hidden_writer) there.
     pub(super) is_overlay: bool,
-    /// For a network file system: the term of its delegations.
-    pub(crate) term: Option<Duration>,
-    /// Its times do not show every write.
-    pub(super) is_fuse: bool,
-    /// Only its root is delegated, as the way to the mounts below it.
-    pub(super) is_automounter: bool,
 }
 
 #[derive(Default)]
@@ -41,31 +34,19 @@ pub(crate) struct Mounts {
     /// How many files guests have opened, by mount.
     opens: HashMap<u64, u32>,
     newly_busy: Vec<u64>,
-    servers: RefCell<FileServers>,
+    /// The mount points in their order, and whether each has a local file system; empty: they have to be read.
+    points: Vec<(PathBuf, bool)>,
     /// The time of the last search for writable mappings, and the inodes that it has found.
     written: Option<(Instant, HashSet<u64>)>,
 }
 
 fn delegable(mount: &mountinfo::Mount) -> Option<Mount> {
     let (kind, options) = (mount.kind.as_str(), &mount.options);
-    let mut super_options = mount.super_options.split(',');
-    let is_automounter = kind == "autofs" && super_options.any(|option| option == "indirect");
     let lacks = |option| options.split(',').all(|given| given != option);
-    Some(Mount {
+    Class::named(kind).is_local().then(|| Mount {
         may_execute: lacks("noexec"),
         follows_links: lacks("nosymfollow"),
         is_overlay: kind == "overlay",
-        is_fuse: kind.starts_with("fuse"),
-        is_automounter,
-        term: match Class::named(kind).is_local() || is_automounter {
-            true => None,
-            false => Some(super::network_mounts::term(
-                kind,
-                &mount.source,
-                mount.point.to_str()?,
-                &mount.super_options,
-            )?),
-        },
     })
 }
 
@@ -74,7 +55,7 @@ impl Mounts {
     pub(crate) fn get(&mut self, id: u64) -> Option<Mount> {
         if self.known.is_empty() {
             let home = std::env::var_os("HOME").and_then(|home| CString::new(home.into_vec()).ok());
-            let home = home.filter(|home| self.can_reach(home));
+            let home = home.filter(|home| self.is_local(home));
             let usual = [c"/", c"/usr", c"/tmp"].into_iter().chain(home.as_deref());
             self.busy
                 .extend(usual.filter_map(attrs_at).map(|attrs| attrs.mount()));
@@ -87,17 +68,26 @@ impl Mounts {
         })
     }
 
-    /// Probes whether `path` can be examined without waiting.
-    pub(crate) fn can_reach(&self, path: &CStr) -> bool {
-        self.servers
-            .borrow_mut()
-            .answer_for(OsStr::from_bytes(path.to_bytes()).as_ref())
+    /// Whether `path` is on a local file system. Any other could wait for a server under the lock of all delegations.
+    pub(super) fn is_local(&mut self, path: &CStr) -> bool {
+        if self.points.is_empty() {
+            let point = |of: mountinfo::Mount| (of.point, Class::named(&of.kind).is_local());
+            self.points.extend(mountinfo::own().into_iter().map(point));
+        }
+        let path = Path::new(OsStr::from_bytes(path.to_bytes()));
+        let above = self
+            .points
+            .iter()
+            .filter(|(point, _)| path.starts_with(point));
+        // Of equal ones the last is taken, which hides the others.
+        let nearest = above.max_by_key(|(point, _)| point.as_os_str().len());
+        nearest.is_none_or(|(_, is_local)| *is_local)
     }
 
     pub(super) fn invalidate(&mut self) {
         self.known.clear();
         self.opens.clear();
-        self.servers.take();
+        self.points.clear();
     }
 
     /// Records that the job keeps a mount busy.
@@ -143,22 +133,17 @@ mod tests {
         let found = |line| {
             mountinfo::parse(line)
                 .find_map(|mount| delegable(&mount))
-                .map(|mount| (mount.term.is_some(), mount.may_execute, mount.is_overlay))
+                .map(|mount| (mount.may_execute, mount.is_overlay))
         };
         assert_eq!(
             found("36 35 8:1 / /a\\040b rw,noexec shared:1 - ext4 /dev/sda1 rw"),
-            Some((false, false, false))
+            Some((false, false))
         );
-        assert!(found("9 1 0:7 / /home rw - autofs map rw,indirect").is_some());
         assert!(found("9 1 0:7 / /data rw - autofs map rw,direct").is_none());
         assert_eq!(
             found("7 1 0:5 / / rw - overlay none rw,noexec"),
-            Some((false, true, true))
+            Some((true, true))
         );
-        assert_eq!(
-            found("8 1 0:6 / /ext4 rw - nfs4 ext4:/ rw"),
-            Some((true, true, false))
-        );
-        assert_eq!(found("8 1 0:6 / /ext4 rw - 9p ext4 rw"), None);
+        assert_eq!(found("8 1 0:6 / /ext4 rw - nfs4 ext4:/ rw"), None);
     }
 }

@@ -7,7 +7,6 @@ use sys::proc_text::set_field;
 use sys::ptrace::{self, SignalFields, SignalInfo};
 
 use super::due::interrupt_if_due;
-use crate::delegations::news;
 use crate::guest::current_call::TerminalSignal;
 use crate::guest::{Process, Thread};
 use crate::home::Home;
@@ -123,7 +122,6 @@ fn inject_first(
         }
     }
     process.signals.count_arrival();
-    news::add();
     let signalled = match receiver {
         Some(thread) => {
             receivers.sends(thread.outer, signal, tid == 0);

@@ -27,7 +27,6 @@ use super::filters::Kind;
 use super::signal_delivery::begun_call;
 use super::{Tracer, is_executed_here};
 use crate::arrival::Arrival;
-use crate::delegations::news;
 use crate::guest::files::ProcessFiles;
 use crate::guest::phase::Phase;
 use crate::guest::{Arrived, Process, ProcessCpuTime, Thread};
@@ -315,7 +314,6 @@ impl Tracer {
         pool: Arc<Pool>,
     ) -> Arc<Process> {
         let (supervisor, image, header) = (&self.supervisor, &arrival.image, &arrival.header);
-        news::add();
         let delegations = &supervisor.files.delegations;
         let caller = Caller {
             table: 0,

@@ -23,28 +23,15 @@ pub struct Caller {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SignalCount(pub u64);
 
-/// How many signals, new guests and writes of home into shared memory have reached the host.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NewsCount(pub u64);
-
 /// Who else can use the memory of a process. Through memory it learns and tells things that the host does not see.
 #[derive(Debug, Clone, Copy)]
 pub enum Isolation {
     /// Only its threads.
     Private(SignalCount),
     /// Its parent or its child, during a vfork.
-    Vfork(SignalCount),
-    /// Other guests of this host.
-    SharedHere(NewsCount),
-    /// Processes on other nodes.
-    SharedAnywhere,
-}
-
-/// A value that changes whenever a process may have learned something without a call.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Heard {
-    Signals(SignalCount),
-    News(NewsCount),
+    Vfork,
+    /// Other processes, on any node.
+    Shared,
 }
 
 impl Isolation {
@@ -53,17 +40,6 @@ impl Isolation {
         match self {
             Isolation::Private(signals) => Some(signals),
             _ => None,
-        }
-    }
-
-    /// `None`: the host cannot tell when the process learns something.
-    pub(super) fn heard(self) -> Option<Heard> {
-        match self {
-            Isolation::Private(signals) | Isolation::Vfork(signals) => {
-                Some(Heard::Signals(signals))
-            }
-            Isolation::SharedHere(news) => Some(Heard::News(news)),
-            Isolation::SharedAnywhere => None,
         }
     }
 }

@@ -20,8 +20,6 @@ const ASKED_MAX: usize = 4096;
 
 struct Held {
     delegation: Delegation,
-    /// The stamp under which home has last validated it.
-    validated: Option<Duration>,
     /// Hashes of the names in its listing, in lower case; `None` if one of them is not ASCII.
     names: Option<HashSet<u64>>,
 }
@@ -41,11 +39,6 @@ pub(super) struct Dentries {
     /// When home was last asked about a path, and whether that was held then. A directory on the way to a file comes without its
     /// attributes, which is no refusal of those.
     asked: HashMap<(Vec<u8>, Need, bool), Duration>,
-    /// The last stamp that was logged, and the last one before a change showed: that may tell of other changes.
-    pub(super) stamp: Option<Duration>,
-    pub(super) outdated: Option<Duration>,
-    /// `None`: no delegation has had a term.
-    pub(super) shortest_term: Option<Duration>,
 }
 
 /// Hashes a name so that it is the same on file systems that ignore case.
@@ -54,30 +47,13 @@ fn folded(name: &[u8]) -> Option<u64> {
         .then(|| FixedState::default().hash_one(name.to_ascii_lowercase()))
 }
 
-/// Whether an update of a directory shows that its entries have changed.
-fn loses_state(old: &Delegation, new: &Delegation) -> bool {
-    let is_bare = |inode: &Inode| inode.attrs.is_none() && inode.kind == Kind::Directory(None);
-    new.inode.as_ref().is_some_and(is_bare) && !old.inode.as_ref().is_some_and(is_bare)
-}
-
 impl Dentries {
     pub(super) fn insert(&mut self, delegation: Delegation, batch: u64) {
         let id = delegation.id;
         let names = match delegation.inode.as_ref().map(|inode| &inode.kind) {
-            // A network file system may look up a name afresh that its cached listing lacks.
-            Some(Kind::Directory(Some(listing))) if delegation.term.is_none() => {
-                listing.names().map(folded).collect()
-            }
+            Some(Kind::Directory(Some(listing))) => listing.names().map(folded).collect(),
             _ => None,
         };
-        let old = self.held.get(&id);
-        let validated = old.and_then(|old| old.validated);
-        if old.map_or(delegation.is_recent, |old| {
-            delegation.term.is_some() && loses_state(&old.delegation, &delegation)
-        }) {
-            self.outdated = self.stamp;
-        }
-        self.shortest_term = self.shortest_term.into_iter().chain(delegation.term).min();
         if let Some(path) = &delegation.path {
             let since = match self.by_path.get(path) {
                 Some(first) if first.id == id => first.since,
@@ -94,19 +70,11 @@ impl Dentries {
                 },
             );
         }
-        let held = Held {
-            delegation,
-            validated,
-            names,
-        };
-        self.held.insert(id, held);
+        self.held.insert(id, Held { delegation, names });
     }
 
     pub(super) fn remove(&mut self, id: DelegationId) -> Option<Delegation> {
         let old = self.held.remove(&id)?.delegation;
-        if old.term.is_some() {
-            self.outdated = self.stamp;
-        }
         if let Some(path) = &old.path
             && self.by_path.get(path).is_some_and(|dentry| dentry.id == id)
         {
@@ -119,18 +87,6 @@ impl Dentries {
         self.held.get(&id).map(|held| &held.delegation)
     }
 
-    pub(super) fn validate(&mut self, id: DelegationId, stamp: Duration) {
-        if let Some(held) = self.held.get_mut(&id) {
-            held.validated = Some(stamp);
-        }
-    }
-
-    /// Returns the stamp and the term of a delegation that has a term.
-    pub(super) fn validity(&self, id: DelegationId) -> Option<(Option<Duration>, Duration)> {
-        let held = self.shortest_term.and_then(|_| self.held.get(&id))?;
-        Some((held.validated, held.delegation.term?))
-    }
-
     pub(super) fn inode(&self, id: DelegationId) -> Option<&Inode> {
         self.get(id)?.inode.as_ref()
     }
@@ -140,16 +96,16 @@ impl Dentries {
         Some((id, self.inode(id)?))
     }
 
-    /// Returns what a canonical path names, the batch of updates that must have been seen to know that, and the delegation that says so.
-    pub(super) fn component(&self, path: &[u8]) -> Option<(Component, u64, DelegationId)> {
+    /// Returns what a canonical path names, and the batch of updates that must have been seen to know that.
+    pub(super) fn component(&self, path: &[u8]) -> Option<(Component, u64)> {
         if let Some(dentry) = self.by_path.get(path) {
-            return Some((dentry.component.clone(), dentry.since, dentry.id));
+            return Some((dentry.component.clone(), dentry.since));
         }
         let (directory, name) = path::split(path)?;
         let directory = self.held.get(&self.by_path.get(directory)?.id)?;
         let is_listed = directory.names.as_ref()?.contains(&folded(name)?);
         let is_absent = !is_listed && !may_be_hidden(name);
-        is_absent.then_some((Component::Absent, 0, directory.delegation.id))
+        is_absent.then_some((Component::Absent, 0))
     }
 
     pub(super) fn source(&self, id: DelegationId) -> Option<Source> {
@@ -227,7 +183,6 @@ mod tests {
             path: Some(b"/pool".to_vec()),
             inode: Some(inode),
             is_recent: false,
-            term: None,
         };
         dentries.insert(directory, 0);
         let is_absent = |path: &str| dentries.component(path.as_bytes()).is_some();

@@ -153,12 +153,7 @@ impl Client {
             .inode
             .filter(|_| file.flags & libc::O_ACCMODE == libc::O_RDONLY)?;
         let source = self.shared.dentries.source(id);
-        // On a network file system a delegation does not show that nobody has the file open for writing. Libraries are trusted.
-        let is_local = self.shared.dentries.validity(id).is_none();
-        let is_library =
-            |path: &[u8]| path.ends_with(b".so") || path.windows(4).any(|part| part == b".so.");
-        let is_trusted = |of: &Source| !of.path.is_empty() && (is_local || is_library(&of.path));
-        Some((id, source.filter(is_trusted)))
+        Some((id, source.filter(|of| !of.path.is_empty())))
     }
 
     /// Records the digest that home has named for a mapping of a delegated file.

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use foldhash::HashMap;
 
-use super::caller::Heard;
 use super::forwarded::InFlight;
 use super::log::Log;
 use super::observations::Observer;
@@ -93,9 +92,6 @@ pub(super) struct FdTable {
     pub(super) observer: Option<Observer>,
     /// The last [`Granted::seen`](crate::messages::Granted::seen).
     pub(super) seen: u64,
-    /// When the process was last [informed](super::validity), and what it had heard by then.
-    pub(super) informed_at: std::time::Duration,
-    pub(super) heard: Option<Heard>,
     pub(super) view: Option<View>,
     /// All open descriptors, if they are known.
     pub(super) open: Option<BTreeSet<i32>>,

@@ -28,10 +28,7 @@ pub struct Fence {
 impl FdTable {
     /// Records whether the process can learn from other guests without home.
     pub(super) fn note_isolation(&mut self, caller: &Caller) {
-        self.hears_guests |= matches!(
-            caller.isolation,
-            Isolation::SharedHere(_) | Isolation::SharedAnywhere
-        );
+        self.hears_guests |= matches!(caller.isolation, Isolation::Shared);
     }
 }
 

@@ -43,7 +43,7 @@ impl Log {
         );
         self.last += 1;
         match op {
-            Op::Barrier | Op::Stamp(_) => self.last_common = self.last,
+            Op::Barrier => self.last_common = self.last,
             Op::Write { pid, .. } => {
                 self.last_write = self.last;
                 self.know_all(pid);

@@ -120,12 +120,11 @@ impl FdTable {
         if let Some(program) = self.program {
             shared.log.note_used(program, &start, text, need);
         }
-        let (mut since, mut is_stale) = (0, false);
+        let mut since = 0;
         let resolved = path::resolve(&start, text, follows, |at| {
-            let (component, batch, id) = shared.dentries.component(at)?;
+            let (component, batch) = shared.dentries.component(at)?;
             since = since.max(batch);
-            is_stale = !self.may_use(shared, caller, id);
-            (!is_stale).then_some(component)
+            Some(component)
         });
         let updates = Ask {
             updates: true,
@@ -154,17 +153,12 @@ impl FdTable {
             },
         };
         let want = want(&start, text, need);
-        if !is_stale && let Some(left) = shared.pending.time_left(&want, caller.now) {
+        if let Some(left) = shared.pending.time_left(&want, caller.now) {
             return Ok(Answer::Pending(want, left));
         }
-        let may_ask = match is_stale {
-            true => caller.isolation.heard().is_some(),
-            false => shared.dentries.try_ask(missing, need, caller.now),
-        };
-        if !may_ask {
+        if !shared.dentries.try_ask(missing, need, caller.now) {
             return Err(Ask::default());
         }
-        self.stamp(shared, caller);
         shared.log.push_used();
         shared.pending.add(want.clone(), caller);
         shared.log.push(Op::Want(want));

@@ -64,14 +64,7 @@ impl<F: FileSystem> Server<F> {
             self.recall_all();
             self.prefetcher.guesses = 0;
         }
-        let granted_before = self.last_id;
-        self.revalidation.last = None;
         let id = self.grant(host, &want.path, want.need);
-        if let Some(last) = self.revalidation.last
-            && self.last_id == granted_before
-        {
-            return self.revalidate_after(host, last, rtt);
-        }
         let found = id.and_then(|id| self.granted.get(&id)?.delegation.path.clone());
         let kind = id.and_then(|id| self.inode(id)).map(|inode| &inode.kind);
         let is_opened = want.need == Need::Open && kind.is_some();

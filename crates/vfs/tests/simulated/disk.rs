@@ -60,20 +60,12 @@ impl Tree {
     }
 }
 
-/// A file with its content, or an errno.
-type Named = Result<(Number, Option<Vec<u8>>), i32>;
-
 pub(crate) struct Disk {
     /// The last one is the present.
     pub(crate) states: Vec<Tree>,
     watched: BTreeMap<DelegationId, Number>,
     pub(crate) open: HashMap<DelegationId, Number>,
     changes: Vec<Change>,
-    /// On a network file system: the term, and what each delegated path named.
-    pub(crate) term: Option<std::time::Duration>,
-    examined: HashMap<DelegationId, (String, Named)>,
-    /// Changes are made by another machine, and not reported.
-    pub(crate) is_silent: bool,
 }
 
 impl Disk {
@@ -84,19 +76,11 @@ impl Disk {
             watched: BTreeMap::new(),
             open: HashMap::new(),
             changes: Vec::new(),
-            term: None,
-            examined: HashMap::new(),
-            is_silent: false,
         }
     }
 
     pub(crate) fn now(&self) -> &Tree {
         self.states.last().unwrap()
-    }
-
-    fn named(&self, path: &str) -> Named {
-        let number = self.now().find(path, false)?;
-        Ok((number, self.now().content(number).map(Vec::from)))
     }
 
     fn change(
@@ -111,7 +95,7 @@ impl Disk {
         let watchers = self
             .watched
             .iter()
-            .filter(|(_, watched)| **watched == number && !self.is_silent);
+            .filter(|(_, watched)| **watched == number);
         self.changes.extend(watchers.map(|(id, _)| report(*id)));
     }
 
@@ -167,11 +151,6 @@ impl Disk {
 }
 
 impl FileSystem for Disk {
-    fn is_unchanged(&mut self, id: DelegationId) -> bool {
-        let (path, named) = &self.examined[&id];
-        self.named(path) == *named
-    }
-
     fn examine(
         &mut self,
         id: DelegationId,
@@ -179,8 +158,6 @@ impl FileSystem for Disk {
         _: vfs::messages::Need,
         _: bool,
     ) -> Option<Delegation> {
-        let text = str::from_utf8(path).unwrap();
-        self.examined.insert(id, (text.into(), self.named(text)));
         let inode = match self.now().find(str::from_utf8(path).unwrap(), false) {
             Ok(number) => Some(self.add(id, number)),
             Err(libc::ENOENT) => None,
@@ -191,7 +168,6 @@ impl FileSystem for Disk {
             path: Some(path.into()),
             inode,
             is_recent: false,
-            term: self.term,
         })
     }
 
@@ -216,8 +192,8 @@ impl FileSystem for Disk {
         Some(listing)
     }
 
-    fn content(&mut self, _: DelegationId) -> (Content, bool) {
-        (Content::Unhashed, true)
+    fn content(&mut self, _: DelegationId) -> Content {
+        Content::Unhashed
     }
 
     fn unwatch(&mut self, id: DelegationId) {

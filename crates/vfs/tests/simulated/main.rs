@@ -7,12 +7,11 @@
 //! * A deputy has the guest's descriptors and offsets, and its writes, whenever it executes a call.
 //! * Home keeps no file open in the end.
 //!
-//! `network.rs` has a network file system, and `neighbours.rs` pipes and two processes on one host.
+//! `neighbours.rs` has pipes and two processes on one host.
 #![allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 
 mod disk;
 mod neighbours;
-mod network;
 mod world;
 
 use world::{Fault, World};
@@ -43,18 +42,6 @@ fn a_message_that_overtakes_is_found() {
             "{fault:?}"
         );
     }
-}
-
-#[test]
-fn changes_by_other_machines_show_within_the_term_or_when_told() {
-    let run =
-        |seed| network::run(seed, 3000, true).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
-    let hits: usize = (0..100).map(run).sum();
-    assert!(hits > 10_000, "only {hits} calls were answered on hosts");
-    assert!(
-        (0..100).any(|seed| network::run(seed, 3000, false).is_err()),
-        "the checker finds nothing"
-    );
 }
 
 #[test]

@@ -8,9 +8,7 @@ use rand::{RngExt, SeedableRng};
 use syscalls::effects::Effect;
 use vfs::attrs::Format;
 use vfs::call::{Call, Command, Query, Target};
-use vfs::client::{
-    Answer, Caller, Forwarded, Isolation, Missing, NewsCount, Options, Scope, Ticket,
-};
+use vfs::client::{Answer, Caller, Forwarded, Isolation, Missing, Options, Scope, Ticket};
 use vfs::messages::{
     Ask, DeputyCall, Descriptors, Granted, Locks, Need, Op, OpenFile, Update, View,
 };
@@ -193,7 +191,7 @@ pub(crate) fn host() -> Host {
         now: Duration::ZERO,
         rtt: RTT,
         may_write: true,
-        isolation: Isolation::SharedHere(NewsCount(0)),
+        isolation: Isolation::Shared,
     };
     let granted = Granted {
         view: Some(View {
