@@ -94,9 +94,9 @@ fn show(args: &Args) -> anyhow::Result<ExitCode> {
     };
     print(&text)?;
     if !args.json && args.columns.is_none() {
-        print(&guests_table(&guests::find()))?;
+        print(guests_table(&guests::find()))?;
         if let jobs @ [_, ..] = &detached::find()[..] {
-            print(&format!("\ndetached jobs:\n{}", detached::table(jobs)))?;
+            print(format!("\ndetached jobs:\n{}", detached::table(jobs)))?;
         }
     }
     for failure in &failures {

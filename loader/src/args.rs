@@ -594,7 +594,7 @@ impl Args {
             && node::ssh_hosts::listed().is_ok_and(|hosts| !hosts.is_empty())
         {
             sys::say!(
-                "mosexec: the command runs here: --whole, --tasks and -j use your ssh hosts, and `mosctl setup` chooses one of them"
+                "mosexec: the command runs here: run `mosctl setup` to use your ssh hosts, or add --whole"
             );
         }
     }

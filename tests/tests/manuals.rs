@@ -19,7 +19,8 @@ fn bash(nodes: u8, script: &str) -> String {
 #[test]
 fn the_manuals_describe_every_option() {
     // In roff an option is a line between `.TP` and its text.
-    let script = r#"mosctl man --to man/man1 && cat man/man1/*.1 | grep . | grep -A2 '^\.TP' | grep -A1 '^\\fB\\-' > options
+    let script = r#"mosctl man --to man/man1 &&
+        cat man/man1/*.1 | grep . | grep -A2 '^\.TP' | grep -A1 '^\\fB\\-' > options
         grep -c '^\.' options; grep -A1 'fB\\-\\-slurm' man/man1/mosexec.1 | tail -n 1"#;
     assert_eq!(
         bash(1, script),

@@ -24,7 +24,8 @@ pub(crate) enum Verb {
     /// Try ssh hosts, and have plain mosexec use them in the best way
     Setup {
         /// As you name them to ssh (default: your usual hosts)
-        #[arg(value_name = "[USER@]HOST", value_delimiter = ',', value_parser = node::ssh_hosts::check, conflicts_with = "config")]
+        #[arg(value_name = "[USER@]HOST", value_delimiter = ',', value_parser = node::ssh_hosts::check)]
+        #[arg(conflicts_with = "config")]
         hosts: Vec<String>,
     },
     /// Show your hosts, jobs and containers, and what the hosts keep

@@ -130,8 +130,8 @@ pub(crate) fn run(cli: &Cli, config: &Config, ssh: Option<&Held>) -> anyhow::Res
     if is_running.is_ok() || State::at(&config.state).exists() || !config.peers.is_empty() {
         findings.add("the node daemon runs", is_running.map(|_| ()));
     } else {
-        let remedy = "none is: name machines that you can ssh to by `mosctl setup HOST`, or make a cluster with `mosctl init` \
-                      and `mosctl join`";
+        let remedy = "none is: name machines that you can ssh to by `mosctl setup HOST`, or make a cluster with \
+                      `mosctl init` and `mosctl join`";
         findings.add("other nodes are known", Err(remedy.to_owned()));
     }
     match status {

@@ -2,6 +2,7 @@
 #   goes      the kinds that are removed, of: programs cache lasting saved
 #   unwanted  the names of further lasting directories that are
 # Each row has five fields that end with NUL: kind, KiB, count, directory, and a label.
+# shellcheck shell=sh disable=SC2154
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/homenode
 case ${XDG_STATE_HOME:-} in /*) state=$XDG_STATE_HOME/homenode ;; *) state=$HOME/.local/state/homenode ;; esac
 row() { printf '%s\000' "$@"; }
@@ -19,7 +20,8 @@ for part in "$cache"/cache/*/; do
     # Its directories hold saved changes.
     has "$goes" cache && [ -d "$part" ] && { find "$part" -maxdepth 1 -type f -exec rm -f {} + || exit; }
     # shellcheck disable=SC2046
-    set -- $(find "$part" -maxdepth 1 -type f -exec du -k {} + 2> /dev/null | awk '{ sum += $1 } END { print sum + 0, NR }')
+    set -- $(find "$part" -maxdepth 1 -type f -exec du -k {} + 2> /dev/null |
+        awk '{ sum += $1 } END { print sum + 0, NR }')
     [ "$2" = 0 ] || row cache "$1" "$2" "${part%/}" ''
 done
 for own in "$state"/there/*; do
@@ -27,7 +29,8 @@ for own in "$state"/there/*; do
     label=$(readlink "$own/for")
     if has "$goes" lasting || has "$unwanted" "${own##*/}"; then
         flock -n "$own/lock" mv "$own" "$state/there/removed-${own##*/}-$$" ||
-            fail "remove the directory for $label: a container shows it: \`mosctl containers --end\` ends those of this machine"
+            fail "remove the directory for $label: a container shows it:" \
+                "\`mosctl containers --end\` ends those of this machine"
         row removed '' 1 "$own/files" "$label"
     else
         row lasting "$(room "$own/files")" 1 "$own/files" "$label"
@@ -51,7 +54,8 @@ for file in "$state"/unsent/* "$cache"/cache/*/unsent/*; do
 done
 if has "$goes" programs; then
     rm -f "$cache"/cache/purged*
-    rmdir "$cache"/cache/*/unsent "$cache"/cache/* "$cache/cache" "$cache" "$state/unsent" "$state/there" "$state" 2> /dev/null
+    rmdir "$cache"/cache/*/unsent "$cache"/cache/* "$cache/cache" "$cache" \
+        "$state/unsent" "$state/there" "$state" 2> /dev/null
 fi
 free=$(df -kP "$HOME" 2> /dev/null | awk 'NR == 2 { print $4 }')
 row machine "$free" "$(nproc)" "$HOME" "$(cut -d ' ' -f 1 /proc/loadavg)"

@@ -27,17 +27,27 @@ const TIMES_HOME: f64 = 4.0;
 fn choose(hosts: &[(&str, f64, bool)]) -> (&'static str, String) {
     let able = hosts.iter().filter(|(.., has_containers)| *has_containers);
     let all = 1.0 + able.clone().map(|(_, power, _)| power).sum::<f64>();
-    match able.max_by(|one, other| one.1.total_cmp(&other.1)) {
-        None => ("jobs", "No host runs containers, so `mosexec COMMAND` now spreads the processes of a job, as -j does.".to_owned()),
+    let (way, cause, effect) = match able.max_by(|one, other| one.1.total_cmp(&other.1)) {
+        None => (
+            "jobs",
+            "No host runs containers".to_owned(),
+            "spreads the processes of a job, as -j",
+        ),
         Some((name, power, _)) if *power >= TIMES_HOME || *power >= SHARE_OF_WHOLE * all => (
             "whole",
-            format!("{name} has {power:.1} times this machine's power, so `mosexec COMMAND` now runs all of a job on one host, as --whole -j does."),
+            format!("{name} has {power:.1} times this machine's power"),
+            "runs all of a job on one host, as --whole -j",
         ),
         Some(_) => (
             "tasks",
-            format!("Only together do the machines have {all:.1} times this one's power, so `mosexec COMMAND` now runs compilers and tests on all, as --tasks does."),
+            format!("Only together do the machines have {all:.1} times this one's power"),
+            "runs compilers and tests on all, as --tasks",
         ),
-    }
+    };
+    (
+        way,
+        format!("{cause}, so `mosexec COMMAND` now {effect} does."),
+    )
 }
 
 /// Returns the configuration `text` with these hosts and this way. Its other keys and its comments stay.

@@ -20,7 +20,7 @@ const FOLLOW_EVERY: Duration = Duration::from_millis(300);
 /// Prints the address of the web page.
 pub(crate) fn web(client: Client) -> anyhow::Result<()> {
     match client.ask(&Request::Web)? {
-        Reply::Web(address) => print_line(format!("{address}"))?,
+        Reply::Web(address) => print_line(address)?,
         _ => bail!("unexpected reply from the node daemon"),
     }
     Ok(())

@@ -176,7 +176,7 @@ pub(super) fn run(cli: &Cli, node: anyhow::Result<Status>, named: &[String]) -> 
     print(Vec::from_iter(sections.into_iter().flatten()).join("\n"))
 }
 
-/// Frees the user's ssh hosts, or the `named` ones. Their `lasting` directories and `saved` changes go if that is asked.
+/// Frees the user's ssh hosts, or the `named` ones. `lasting` directories and `saved` changes go on request.
 pub(super) fn clean(cli: &Cli, named: &[String], lasting: bool, saved: bool) -> anyhow::Result<()> {
     let hosts = if named.is_empty() {
         used_hosts()?

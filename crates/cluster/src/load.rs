@@ -9,7 +9,7 @@ use crate::tuning::{MEMORY_AMPLE, MEMORY_LASTS_SECONDS, MEMORY_RESERVE, PRESSURE
 /// Version of the datagrams between nodes.
 pub const VERSION: u16 = 2;
 /// Version of a runtime's setup and of images: nodes that differ in it exchange no processes.
-pub const JOBS_VERSION: u16 = 42;
+pub const JOBS_VERSION: u16 = 43;
 
 /// Largest number of cores and guests that a load vector may claim.
 const COUNT_MAX: u32 = 1 << 20;

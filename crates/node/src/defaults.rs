@@ -45,11 +45,16 @@ struct Key {
 
 #[rustfmt::skip]
 const KEYS: [Key; 7] = [
-    Key { name: "way", variable: "HOMENODE_WAY", separators: "", usual: Some("home"), check: |text| way(text).map(drop) },
-    Key { name: "ssh", variable: "HOMENODE_SSH_HOSTS", separators: ", \t\n", usual: None, check: |text| ssh_hosts::check(text).map(drop) },
-    Key { name: "jobs", variable: JOBS_VARIABLE, separators: "", usual: Some("false"), check: |text| jobs(text).map(drop) },
-    Key { name: "linger", variable: "HOMENODE_LINGER", separators: "", usual: Some("10m"), check: |text| linger::parse(text).map(drop) },
-    Key { name: "or_home", variable: "HOMENODE_OR_HOME", separators: "", usual: Some("false"), check: |text| switch(text).map(drop) },
+    Key { name: "way", variable: "HOMENODE_WAY", separators: "", usual: Some("home"),
+          check: |text| way(text).map(drop) },
+    Key { name: "ssh", variable: "HOMENODE_SSH_HOSTS", separators: ", \t\n", usual: None,
+          check: |text| ssh_hosts::check(text).map(drop) },
+    Key { name: "jobs", variable: JOBS_VARIABLE, separators: "", usual: Some("false"),
+          check: |text| jobs(text).map(drop) },
+    Key { name: "linger", variable: "HOMENODE_LINGER", separators: "", usual: Some("10m"),
+          check: |text| linger::parse(text).map(drop) },
+    Key { name: "or_home", variable: "HOMENODE_OR_HOME", separators: "", usual: Some("false"),
+          check: |text| switch(text).map(drop) },
     Key { name: "there", variable: "HOMENODE_THERE", separators: ":", usual: None, check: |_| Ok(()) },
     Key { name: "bring", variable: "HOMENODE_BRING", separators: ":", usual: None, check: |_| Ok(()) },
 ];
@@ -258,7 +263,7 @@ impl Defaults {
         self.value("or_home", switch).unwrap_or(false)
     }
 
-    /// Has `read` take each path of a `key`, with the top of the project. Outside of projects relative paths are left out.
+    /// Has `read` take each path of a `key`, with the top of the project. Relative paths count only in a project.
     fn paths<T>(
         &self,
         key: &'static str,

@@ -48,7 +48,7 @@ pub fn parse(value: &str, base: &Path) -> anyhow::Result<Vec<There>> {
     Ok(vec![at(&base.join(path), origin)?])
 }
 
-/// Returns the paths that a `pattern` names below `base`. A last name without wildcards may be missing, but not behind `**`.
+/// Returns the paths that a `pattern` names below `base`. A literal last name may be missing, but not behind `**`.
 fn expand(pattern: &str, base: &Path) -> anyhow::Result<Vec<PathBuf>> {
     if !pattern.contains(WILDCARDS) {
         return Ok(vec![base.join(pattern)]);

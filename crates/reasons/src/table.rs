@@ -94,7 +94,7 @@ reasons! {
     DoesNotStop => Momentary, "threads", "one of its threads does not stop";
     InCall => Momentary, "threads", "one of its threads is in a call";
     ThreadExiting => Momentary, "threads", "one of its threads is still exiting";
-    InRestartedCall(tid: i32) => Lasting, OTHER, "thread {tid} is in a wait that a signal has interrupted, whose remaining time only the kernel knows";
+    InRestartedCall(tid: i32) => Lasting, OTHER, "thread {tid} is in a wait that a signal has interrupted";
     InVdso(tid: i32) => Lasting, OTHER, "thread {tid} does not return from reading a clock";
     Amx(tid: i32) => Lasting, "amx", "thread {tid} has data in its AMX registers";
 

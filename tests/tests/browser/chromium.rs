@@ -171,6 +171,13 @@ impl Browser {
         self.mouse("mouseReleased", place, 0);
     }
 
+    pub(super) fn double_click(&mut self, find: &str) {
+        let place = self.middle_of(find);
+        self.click(find);
+        self.mouse("mousePressed", place, 1);
+        self.mouse("mouseReleased", place, 0);
+    }
+
     /// Replaces the text of an input.
     pub(super) fn enter(&mut self, selector: &str, text: &str) {
         self.click(&first(selector));

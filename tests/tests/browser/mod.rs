@@ -3,6 +3,7 @@
 mod chromium;
 
 use nix::sys::signal::Signal;
+use node::supervisor_process::children;
 use serde_json::json;
 use testbed::cluster::{Cluster, Node};
 
@@ -96,7 +97,7 @@ fn text_of_users_stays_text() {
         .canonicalize()
         .expect("a directory")
         .join(markup);
-    let command = format!("./<i>a b -c sleep 600; : {markup}");
+    let command = format!("'./<i>a b' -c 'sleep 600; :' '{markup}'");
     browser.drag(
         &row(&["<i>a b", &directory.to_string_lossy(), &command]),
         &first(N2),
@@ -263,4 +264,105 @@ fn the_dialog_of_the_token_explains_its_errors() {
         browser.await_text(selector, said);
     }
     assert_eq!(browser.value(&format!("{}.open", first("#login"))), false);
+}
+
+#[test]
+fn the_processes_of_a_lost_host_are_unknown_and_their_end_is_an_event() {
+    let Some((cluster, mut browser)) = open() else {
+        return;
+    };
+    let home = cluster.node(1);
+    let job = sleeper(home, &["--on", "n2", "--lock"]);
+    await_row(&mut browser, &["sleep 600", "n2"]);
+    let runtimes = children(daemon_of(cluster.node(2)));
+    runtimes
+        .iter()
+        .for_each(|pid| signal(*pid, Signal::SIGSTOP));
+    await_row(&mut browser, &["sleep 600", "unknown"]);
+    assert!(home.run("mosps", &[]).ok().contains("silent-host"));
+    browser.click(&row(&["sleep 600"]));
+    send(&mut browser, "SIGUSR1");
+    browser.await_text("#said", "which waits until node n2 answers");
+    runtimes
+        .iter()
+        .for_each(|pid| signal(*pid, Signal::SIGKILL));
+    browser.await_text("#events", "has ended with node n2");
+    assert_ne!(job.end(), 0);
+}
+
+#[test]
+fn a_whole_job_gets_a_signal_that_was_sent_while_its_host_was_silent() {
+    let Some((cluster, mut browser)) = open() else {
+        return;
+    };
+    let job = sleeper(cluster.node(1), &["--whole", "--on", "n2", "--linger", "0"]);
+    browser.click(&row(&["sleep 600", "whole"]));
+    for (name, state) in [("SIGSTOP", "stopped"), ("SIGCONT", "sleeping")] {
+        send(&mut browser, name);
+        await_row(&mut browser, &["sleep 600", state]);
+    }
+    let runtimes = children(daemon_of(cluster.node(2)));
+    runtimes
+        .iter()
+        .for_each(|pid| signal(*pid, Signal::SIGSTOP));
+    await_row(&mut browser, &["sleep 600", "unknown"]);
+    send(&mut browser, "SIGTERM");
+    browser.await_text("#said", "SIGTERM, which waits until node n2 answers");
+    runtimes
+        .iter()
+        .for_each(|pid| signal(*pid, Signal::SIGCONT));
+    assert_eq!(job.end(), 143);
+}
+
+#[test]
+fn a_whole_job_is_found_by_its_kind_and_a_program_is_not_mistaken_for_a_state() {
+    let Some((cluster, mut browser)) = open() else {
+        return;
+    };
+    let home = cluster.node(1);
+    let _whole = sleeper(home, &["--whole", "--on", "n2", "--linger", "0"]);
+    let _other = Job::start(home, &["--", "tail", "-f", "/dev/null"]);
+    await_row(&mut browser, &["sleep 600", "whole"]);
+    await_row(&mut browser, &["tail", "sleeping"]);
+    for word in ["sleep", "whole"] {
+        browser.enter("#filter", word);
+        browser.until(&format!("!{} && !!{}", row(&["tail"]), row(&["sleep 600"])));
+    }
+    let narrow = json!({ "width": 400, "height": 800, "deviceScaleFactor": 1, "mobile": false });
+    browser.order("Emulation.setDeviceMetricsOverride", &narrow);
+    let node = format!(
+        "[...{}.cells].find(it => it.textContent === 'n2')",
+        row(&["sleep 600"])
+    );
+    browser.until(&format!("{node}.getBoundingClientRect().right <= 400"));
+}
+
+#[test]
+fn a_process_that_was_stopped_in_its_sleep_moves_unless_the_node_drains() {
+    let Some((cluster, mut browser)) = open() else {
+        return;
+    };
+    let (home, host) = (cluster.node(1), cluster.node(2));
+    let job = sleeper(home, &[]);
+    let _embedded = Job::start(
+        home,
+        &["--embedded", "2", "--on", "2", "--", "sleep", "601"],
+    );
+    await_row(&mut browser, &["sleep 601"]);
+    browser.click(&row(&["sleep 600"]));
+    for (name, state) in [("SIGSTOP", "stopped"), ("SIGCONT", "sleeping")] {
+        send(&mut browser, name);
+        await_row(&mut browser, &["sleep 600", state]);
+    }
+    let _ = host.mosctl(&["drain"]).ok();
+    browser.await_text(N2, "drains");
+    browser.click(&first("#open-move"));
+    browser.await_text("#said", "cannot move: n2 drains.");
+    let _ = host.mosctl(&["undrain"]).ok();
+    browser.until(&format!("!{}.innerText.includes('drains')", first(N2)));
+    browser.click(&first("#open-move"));
+    browser.double_click(&first("#choice-go"));
+    await_row(&mut browser, &["sleep 600", "n2"]);
+    browser.await_text("#details", "sleep 600");
+    assert_eq!(job.place(home), ">n2");
 }

@@ -100,6 +100,8 @@ run! {
     long_jobs: "docs/long-jobs.md"
     lasting_cluster: "docs/cluster.md"
     faq: "docs/faq.md"
+    agents: "docs/agents.md"
+    uninstall: "docs/uninstall.md"
     balancing: "docs/reference/balancing.md"
     checkpoints: "docs/reference/checkpoints.md"
     cluster: "docs/reference/cluster.md"
@@ -144,6 +146,9 @@ fn make_cluster(session: &mut Session) {
 fn run_commands(name: &str, wanted: &[&str]) {
     let commands = Page::read(name).commands();
     let mut session = Session::new();
+    session.sets_up = commands
+        .iter()
+        .any(|command| command.line.starts_with("mosctl setup"));
     if !commands.iter().any(|command| command.line == "mosctl init") {
         // The page's commands are for the cluster that it creates.
         let nodes: BTreeSet<_> = commands.iter().filter_map(|c| c.node.as_ref()).collect();
@@ -240,7 +245,7 @@ fn the_examples_in_the_help_run() {
         .map(|line| line.replace("--whole", "--whole --linger 0"))
         .map(|line| line.replace("--tasks", "--tasks --linger 0"))
         .collect();
-    assert_eq!(examples.len(), 4, "{text}");
+    assert_eq!(examples.len(), 5, "{text}");
     for example in examples {
         session.run(&pages::Command {
             line: format!("mosexec {example}"),

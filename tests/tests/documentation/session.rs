@@ -15,6 +15,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 use testbed::cluster::{Cluster, Node};
+use testbed::hardware::CORES;
 
 use super::pages;
 
@@ -33,6 +34,8 @@ pub(crate) struct Session {
     cluster: Cluster,
     directory: TempDir,
     home: TempDir,
+    /// Whether its commands write the user's configuration.
+    pub(crate) sets_up: bool,
 }
 
 struct Shell {
@@ -58,6 +61,7 @@ impl Session {
             cluster: Cluster::empty(),
             directory,
             home: TempDir::with_prefix("homenode-home-").expect("a directory"),
+            sets_up: false,
         }
     }
 
@@ -106,7 +110,7 @@ impl Session {
                 let web = format!("web = \"{}:9747\"", self.cluster.address(number));
                 &*self.cluster.prepare_named(name, &web)
             });
-            let shell = Shell::start(self.directory.path(), self.home.path(), node);
+            let shell = Shell::start(self.directory.path(), self.home.path(), node, self.sets_up);
             self.shells.insert(key.clone(), shell);
         }
         self.shells.get_mut(&key).expect("it was just started")
@@ -123,11 +127,19 @@ impl Drop for Session {
 }
 
 impl Shell {
-    fn start(directory: &Path, home: &Path, node: Option<&Node>) -> Shell {
+    fn start(directory: &Path, home: &Path, node: Option<&Node>, sets_up: bool) -> Shell {
         let programs = mosexec();
         let programs = programs.parent().expect("a directory").display();
-        let mut bash = Command::new("/bin/bash");
-        bash.args(["--noprofile", "--norc"])
+        let mut bash = Command::new("env");
+        // Root's configuration is the machine's. The host of such a page is a large server.
+        let user = ["unshare", "--map-user=1", "--map-group=1"];
+        let cores = if sets_up {
+            format!("{CORES}=16")
+        } else {
+            String::new()
+        };
+        bash.args(user.iter().filter(|_| sets_up))
+            .args(["/bin/bash", "--noprofile", "--norc"])
             .env_clear()
             .env("PATH", format!("{programs}:{PATH}"))
             .env("HOME", home)
@@ -136,7 +148,7 @@ impl Shell {
             // Every host is this machine.
             .env(
                 "HOMENODE_SSH",
-                r#"sh -c 'shift $(($# - 1)); exec "$@"' ssh"#,
+                format!(r#"sh -c 'shift $(($# - 1)); {cores} exec "$@"' ssh"#),
             )
             .current_dir(directory)
             .process_group(0)

@@ -193,6 +193,39 @@ fn a_long_wait_is_shown_in_both_directions() {
 }
 
 #[test]
+fn a_long_wait_is_shown_in_a_log_with_the_file_and_the_rate() {
+    let Some(site) = Site::of(1) else { return };
+    site.sh(
+        1,
+        "head -c 20000000 /dev/urandom > given; mosexec --whole --ssh h2 cksum /etc/passwd
+        tc qdisc add dev eth0 root tbf rate 2mbit burst 16kb latency 100ms",
+    );
+    let job = site.spawn(
+        1,
+        "mosexec --whole --ssh h2 --linger 0 cksum given 2>&1 > sum | cat > log
+        cksum given | cmp - sum",
+    );
+    site.await_text("log", "/given, with up to", 1);
+    site.await_text("log", "MB/s", 1);
+    site.sh(1, "tc qdisc del dev eth0 root");
+    assert_eq!(testbed::cluster::Said::at_end_of(job).ok(), "");
+}
+
+#[test]
+fn a_new_user_sets_a_host_up_builds_there_and_removes_all() {
+    let Some(site) = Site::of(1) else { return };
+    let script = format!(
+        r#"export HOME=$PWD HOMENODE_SSH="ssh -oSetEnv={CORES}=16"; printf 'all:\n\t@echo $$HOMENODE_HOST\n' > Makefile
+        mosctl setup h2 > /dev/null && mosexec make && mosctl status | grep -c '^h2 ' && mosctl clean"#
+    );
+    std::fs::write(site.path("script"), script).unwrap();
+    let said = site.sh(1, "unshare --map-user=1 --map-group=1 bash script");
+    assert_eq!(said, "h2\n4\nNothing of Homenode is left on h2.\n");
+    site.await_nothing_left(&[1, 2]);
+    assert_eq!(site.sh(2, "find /run/user -name '*homenode*'"), "");
+}
+
+#[test]
 fn a_job_that_no_host_takes_runs_at_home_if_it_may() {
     let Some(site) = Site::of(1) else { return };
     let said = site.run(

@@ -6,6 +6,7 @@ mod conflicts;
 mod crashes;
 mod detached;
 mod detached_lives;
+mod everyday;
 mod file_systems;
 mod files;
 mod gpu;

@@ -122,7 +122,10 @@ pub(super) fn connect(options: &Options, job: &Spec) -> anyhow::Result<Choice> {
                     .and_then(Client::status)
                     .ok()
                     .filter(|status| !status.idlest_first().is_empty());
-                let status = status.context("--whole needs a host: name one by `mosctl setup HOST` or --ssh HOST, or see `mosctl doctor` if there is a cluster")?;
+                let status = status.context(
+                    "--whole needs a host: name one by `mosctl setup HOST` or --ssh HOST, \
+                    or see `mosctl doctor` if there is a cluster",
+                )?;
                 among(options, job, (&status.idlest_first(), "cluster"), || {
                     Ok((Way::Cluster, status, None))
                 })

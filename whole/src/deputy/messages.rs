@@ -93,7 +93,7 @@ impl Deputy {
                     .jobs
                     .by_id
                     .get_mut(&id)
-                    .map(|job| job.ending.get_or_insert(ending))
+                    .map(|job| job.ending.get_or_insert(ending.map(|it| *it)))
             }),
             ToHome::Idle { jobs, after } => self.change(|state| state.jobs.idle = (jobs, after)),
             ToHome::IsStopped(id, is_stopped) => {

@@ -133,7 +133,7 @@ impl Fuse {
             while threads::poll([Some((inodes.as_fd(), PollFlags::POLLIN))], None)[0].is_empty() {}
             connection.upgrade().inspect(|it| it.note_request());
             if let Err(error) = session.run() {
-                eprintln!("serve the container's files: {error}");
+                sys::say!("serve the container's files: {error}");
             }
         })?)
     }

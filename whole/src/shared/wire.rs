@@ -230,7 +230,7 @@ pub enum ToHome {
     Ask(Ticket, Question),
     Network(Notice),
     /// The job's first process has ended, and all that it has written to its streams has been sent.
-    Ended(JobId, Result<Ending, String>),
+    Ended(JobId, Result<Box<Ending>, String>),
     /// No process is left of the first so many `jobs`, and their changes end with entry `after`.
     Idle {
         jobs: JobId,

@@ -507,7 +507,7 @@ impl Client {
         let hosts = crate::ssh_hosts::configured().unwrap_or_default();
         ensure!(
             hosts.is_empty(),
-            "no node daemon runs here, and your ssh hosts need none: they are {}, and `mosctl status` shows their state",
+            "no node daemon runs here, and your ssh hosts need none: they are {}, and `mosctl status` shows them",
             hosts.join(", ")
         );
         let paths: Vec<String> = paths
@@ -516,7 +516,7 @@ impl Client {
             .collect();
         bail!(
             "no node daemon runs here (tried {}): `mosctl start` starts it; `mosctl init` makes a cluster, \
-             `mosctl join` joins one",
+             `mosctl join` joins one. A server that you can ssh to needs none: `mosctl setup HOST`",
             paths.join(" and ")
         )
     }

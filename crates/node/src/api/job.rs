@@ -169,7 +169,7 @@ pub fn shown(text: &str) -> String {
         .collect()
 }
 
-/// Returns the command line of a process with this `name`, as a shell would read it. `words`: as in proc_pid_cmdline(5).
+/// Returns the command line of a process with this `name`, quoted for a shell. `words`: as in proc_pid_cmdline(5).
 pub fn command_line(words: &[u8], name: &str) -> String {
     let words = words.strip_suffix(&[0]).unwrap_or(words);
     let text = String::from_utf8_lossy(&words[..words.len().min(TEXT_BYTES_MAX)]);
@@ -412,6 +412,7 @@ mod tests {
         let text = "\u{1}".repeat(TEXT_BYTES_MAX);
         let process = Process {
             exposed: None,
+            is_silent: false,
             pid: i32::MAX,
             parent: i32::MAX,
             uid: u32::MAX,

@@ -412,7 +412,7 @@ pub(super) fn run(setup: &RuntimeSetup, outside: &str, port: u16) {
         busy: Duration::ZERO,
         incomplete: Vec::new(),
     };
-    container.tell(&ToHome::Ended(1, Ok(ending)));
+    container.tell(&ToHome::Ended(1, Ok(ending.into())));
     container.tell(&ToHome::Idle { jobs: 1, after: 0 });
     loop {
         match container.await_message(Some) {

@@ -1,5 +1,5 @@
-//! Home's copies of the output of collected jobs, for a later `--attach`. Each is a file with the job's name: its status
-//! in four bytes, little endian, and then its [output].
+//! Home's copies of the output of collected jobs, for a later `--attach`. Each is a file with the job's name: its
+//! status in four bytes, little endian, and then its [output].
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};

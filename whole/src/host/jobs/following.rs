@@ -134,5 +134,5 @@ pub(super) fn conclude(
         incomplete,
     });
     files.actors.end(job);
-    files.home.send(&ToHome::Ended(job, ending));
+    files.home.send(&ToHome::Ended(job, ending.map(Box::new)));
 }

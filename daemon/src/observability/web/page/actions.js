@@ -86,7 +86,8 @@ function openSignal() {
   const targets = selection(), names = Object.keys(SIGNALS);
   if (!targets.length) return;
   const options = names.map(name => new Option(`${name}: ${SIGNALS[name]}`, name));
-  const then = at => act('signal', targets, names[at], `${targets.some(it => it.is_away) ? 'been sent' : 'got'} ${names[at]}`);
+  const done = targets.some(it => it.is_away) ? 'been sent' : 'got';
+  const then = at => act('signal', targets, names[at], `${done} ${names[at]}`);
   choose({ verb: 'Signal', targets, what: 'Signal', options, then });
 }
 
@@ -128,7 +129,8 @@ function endDrag() {
 
 $('rows').onpointerdown = event => {
   const process = event.target.closest('.process')?.process;
-  if (process && !event.button && performance.now() - closedAt > DOUBLE_CLICK_MS) drag = { process, x: event.clientX, y: event.clientY, targets: null };
+  if (performance.now() - closedAt <= DOUBLE_CLICK_MS) return;
+  if (process && !event.button) drag = { process, x: event.clientX, y: event.clientY, targets: null };
 };
 addEventListener('pointermove', event => {
   // A finger scrolls.
