@@ -539,7 +539,7 @@ impl Args {
             (Ok(status), _) => status,
             (Err(error), Some(name)) => {
                 return Err(error.context(format!(
-                    "run on node {name} (--ssh {name} reaches it through ssh; --embedded N makes nodes on this machine)"
+                    "run on node {name} (--ssh {name} reaches it through ssh; --home runs the command here)"
                 )));
             }
             // Without a cluster all is as if this were all of it.
@@ -584,17 +584,15 @@ impl Args {
         })
     }
 
-    /// Tells a user of ssh hosts that a job without options does not use those.
+    /// Tells a user who has ssh hosts, or asks by `-v`, that a job without options stays here.
     fn hint_at_ways(&self) {
         let has_reason = self.best() || self.tasks || self.home || self.confine || self.survive;
         let saves = self.checkpoint.is_some() || self.restart.is_some();
-        if self.audience() == Audience::Terminal
-            && !has_reason
-            && !saves
-            && node::ssh_hosts::listed().is_ok_and(|hosts| !hosts.is_empty())
-        {
+        let has_hosts = || node::ssh_hosts::listed().is_ok_and(|hosts| !hosts.is_empty());
+        let is_due = self.verbose > 0 || self.audience() == Audience::Terminal && has_hosts();
+        if is_due && !has_reason && !saves {
             sys::say!(
-                "mosexec: the command runs here: run `mosctl setup` to use your ssh hosts, or add --whole"
+                "mosexec: the command runs here: `mosctl setup HOST` chooses a way to use your server"
             );
         }
     }

@@ -16,6 +16,9 @@ use crate::detached;
 use crate::output::{print, print_json};
 use crate::table::of_texts;
 
+const NO_HOSTS: &str = "you have no usual ssh hosts: name a host behind this command, or add one by `mosctl setup HOST`. \
+    In a cluster, `mosctl start` starts this node, and `mosctl cache --clear` frees it";
+
 #[derive(Serialize)]
 struct Overview {
     #[serde(flatten)]
@@ -92,7 +95,7 @@ fn kept_table(hosts: &[Host]) -> Option<String> {
         let name = &host.name;
         let (what, more) = match kept.kind.as_str() {
             "programs" => ("Homenode's programs", kept.directory.display().to_string()),
-            "cache" => ("cache", kept.directory.display().to_string()),
+            "cache" => ("cache of your files", kept.directory.display().to_string()),
             "lasting" => ("lasting directory", format!("for {}", kept.path)),
             "saved" => (
                 "saved changes",
@@ -125,13 +128,17 @@ pub(super) fn run(cli: &Cli, node: anyhow::Result<Status>, named: &[String]) -> 
         named => named.to_vec(),
     };
     let (containers, detached) = (whole::containers()?, detached::find());
-    let is_idle = hosts.is_empty() && containers.is_empty() && detached.is_empty();
+    let node = if is_about_daemon {
+        Some(node?)
+    } else {
+        node.ok()
+    };
+    ensure!(
+        node.is_some() || !hosts.is_empty() || !containers.is_empty() || !detached.is_empty(),
+        NO_HOSTS
+    );
     let all = Overview {
-        node: if is_about_daemon || is_idle {
-            Some(node?)
-        } else {
-            node.ok()
-        },
+        node,
         hosts: kept::of_hosts(&hosts, Unwanted::default()),
         jobs: jobs(&containers)?,
         containers,
@@ -183,10 +190,7 @@ pub(super) fn clean(cli: &Cli, named: &[String], lasting: bool, saved: bool) -> 
     } else {
         named.to_vec()
     };
-    ensure!(
-        !hosts.is_empty(),
-        "you have no ssh hosts: name one, or empty a member's cache by `mosctl cache --clear` there"
-    );
+    ensure!(!hosts.is_empty(), NO_HOSTS);
     let mut containers = whole::containers()?;
     containers.retain(|it| it.work.is_over_ssh && hosts.contains(&it.description.host));
     if let Some(busy) = containers

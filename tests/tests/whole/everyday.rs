@@ -50,6 +50,13 @@ fn after_setup_a_plain_command_runs_in_the_chosen_way() {
 }
 
 #[test]
+fn before_setup_each_command_names_that_step() {
+    let script = "for command in 'mosexec -v true' mosctl\\ {status,clean};
+        do $command 2>&1 | grep -c 'mosctl setup HOST'; done";
+    assert_eq!(output(script), "1\n1\n1\n");
+}
+
+#[test]
 fn an_option_beats_a_variable_which_beats_the_project_and_the_user() {
     let said = output(
         r#"printf '\xef\xbb\xbfway = "Whole"\r\nssh = "a"\r\njobs = 3\r\n' > $config
