@@ -93,8 +93,7 @@ Examples:
   mosexec make                        as `mosctl setup bigbox` has chosen
   mosexec --whole --ssh bigbox make   run it all on a machine that has sshd
   mosexec --tasks make                run its compilers on all machines
-  mosexec -j python3 pool.py          spread its workers, and move them
-  mosexec --embedded 2 --on 2 ls      try it on this machine, without a cluster";
+  mosexec -j python3 pool.py          spread its workers, and move them";
 
 const STATUS_AND_ENVIRONMENT: &str = "\
 Exit status:

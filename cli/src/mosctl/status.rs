@@ -16,8 +16,7 @@ use crate::detached;
 use crate::output::{print, print_json};
 use crate::table::of_texts;
 
-const NO_HOSTS: &str = "you have no usual ssh hosts: name a host behind this command, or add one by `mosctl setup HOST`. \
-    In a cluster, `mosctl start` starts this node, and `mosctl cache --clear` frees it";
+const NO_HOSTS: &str = "you have no usual ssh hosts: name a host behind this command, or add one by `mosctl setup HOST`";
 
 #[derive(Serialize)]
 struct Overview {
@@ -122,21 +121,17 @@ fn kept_table(hosts: &[Host]) -> Option<String> {
 
 /// Shows this `node`, if it has a daemon, and the user's ssh hosts or the `named` ones.
 pub(super) fn run(cli: &Cli, node: anyhow::Result<Status>, named: &[String]) -> anyhow::Result<()> {
-    let is_about_daemon = cli.config.is_some() || std::env::var_os("HOMENODE_SOCKET").is_some();
     let hosts = match named {
-        [] if !is_about_daemon => used_hosts()?,
+        [] if cli.config.is_none() => used_hosts()?,
         named => named.to_vec(),
     };
     let (containers, detached) = (whole::containers()?, detached::find());
-    let node = if is_about_daemon {
-        Some(node?)
-    } else {
-        node.ok()
+    let is_idle = hosts.is_empty() && containers.is_empty() && detached.is_empty();
+    let node = match node {
+        Err(error) if cli.config.is_some() => return Err(error),
+        Err(error) if is_idle => anyhow::bail!("{NO_HOSTS}\nmosctl: {error:#}"),
+        node => node.ok(),
     };
-    ensure!(
-        node.is_some() || !hosts.is_empty() || !containers.is_empty() || !detached.is_empty(),
-        NO_HOSTS
-    );
     let all = Overview {
         node,
         hosts: kept::of_hosts(&hosts, Unwanted::default()),
@@ -190,7 +185,10 @@ pub(super) fn clean(cli: &Cli, named: &[String], lasting: bool, saved: bool) -> 
     } else {
         named.to_vec()
     };
-    ensure!(!hosts.is_empty(), NO_HOSTS);
+    ensure!(
+        !hosts.is_empty(),
+        "{NO_HOSTS}. In a cluster, `mosctl cache --clear` frees a node"
+    );
     let mut containers = whole::containers()?;
     containers.retain(|it| it.work.is_over_ssh && hosts.contains(&it.description.host));
     if let Some(busy) = containers

@@ -245,7 +245,7 @@ fn the_examples_in_the_help_run() {
         .map(|line| line.replace("--whole", "--whole --linger 0"))
         .map(|line| line.replace("--tasks", "--tasks --linger 0"))
         .collect();
-    assert_eq!(examples.len(), 5, "{text}");
+    assert_eq!(examples.len(), 4, "{text}");
     for example in examples {
         session.run(&pages::Command {
             line: format!("mosexec {example}"),

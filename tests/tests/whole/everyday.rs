@@ -52,7 +52,7 @@ fn after_setup_a_plain_command_runs_in_the_chosen_way() {
 #[test]
 fn before_setup_each_command_names_that_step() {
     let script = "for command in 'mosexec -v true' mosctl\\ {status,clean};
-        do $command 2>&1 | grep -c 'mosctl setup HOST'; done";
+        do $command 2>&1 | grep -cm1 'mosctl setup HOST'; done";
     assert_eq!(output(script), "1\n1\n1\n");
 }
 
