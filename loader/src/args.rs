@@ -538,7 +538,8 @@ impl Args {
             (Ok(status), _) => status,
             (Err(error), Some(name)) => {
                 return Err(error.context(format!(
-                    "run on node {name} (--ssh {name} reaches it through ssh; --home runs the command here)"
+                    "run on node {name} (--ssh {name} reaches it through ssh; --home runs the command here; \
+                     --embedded N makes nodes on this machine)"
                 )));
             }
             // Without a cluster all is as if this were all of it.

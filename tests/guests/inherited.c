@@ -36,7 +36,8 @@ int main(int count, char **arguments)
     printf(", signal at parent's death %d, dumpable %d, timer slack %d, capabilities kept %d\n", value,
            prctl(PR_GET_DUMPABLE), prctl(PR_GET_TIMERSLACK), prctl(PR_GET_KEEPCAPS));
     for (char **variable = environ; *variable != NULL; variable++)
-        printf("environment %s\n", *variable);
+        if (strncmp(*variable, "HOMENODE_HOST=", 14) != 0) /* A whole job is told its host. */
+            printf("environment %s\n", *variable);
     for (int fd = 0; fd < 1024; fd++) {
         struct stat st;
         if (fstat(fd, &st) == 0)

@@ -179,7 +179,7 @@ fn doctor_says_once_that_guests_are_forbidden_and_knows_ssh() {
     let said = cluster.prepare("").script(&script).ok();
     assert_eq!(said.matches("cannot take guests").count(), 1, "{said}");
     assert!(
-        said.contains("HOMENODE_SSH_HOSTS")
+        said.contains("`mosctl setup HOST`")
             && !said.contains("the state")
             && said.ends_with("\n1\n"),
         "{said}"

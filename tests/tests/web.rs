@@ -251,7 +251,7 @@ fn a_process_is_described_even_when_its_host_has_left() {
         .canonicalize()
         .expect("a directory");
     let fields = json!({
-        "name": "nap", "home": "n1", "host": "n2", "kind": "ordinary", "command": "../my tools/nap 600",
+        "name": "nap", "home": "n1", "host": "n2", "kind": "ordinary", "command": "'../my tools/nap' 600",
         "directory": directory.join("my tools"),
     });
     page.await_that("a share of memory", || {
@@ -376,7 +376,7 @@ fn whole_jobs_and_tasks_are_listed_and_take_signals() {
             "signal",
             &process,
             "SIGTERM",
-            &format!("[{}] has got SIGTERM", process["pid"]),
+            &format!("[{}] has been sent SIGTERM", process["pid"]),
         );
         assert_eq!(job.end(), 143);
     }

@@ -27,9 +27,9 @@ fn a_job_outlives_mosexec_and_is_collected_once() {
     let said = output(
         r#"echo input > in
         said=$($W --detach train sh -c 'cat; echo err >&2; kill -STOP $$; echo made > file; echo last; exit 3' < in 2>&1)
-        echo $? $said; paused; state; mosps | grep -c -e 'sh -c cat'
+        echo $? $said; paused; state; mosps | grep -c -e 'sh -c .\?cat'
         $W --detach train true 2>&1; mosctl containers --end; step; await '[ "$(state)" = "train exit 3" ]'; cat file
-        $A train 2> err; echo $?; cat err; $A train 2>&1; echo $?"#,
+        $A train 2> err; echo $?; cat err; $A train 2>&1; echo $?; $A other 2>&1; echo $?"#,
     );
     assert_eq!(
         said,
@@ -38,7 +38,8 @@ fn a_job_outlives_mosexec_and_is_collected_once() {
          mosexec: there is a detached job train already: choose another name, or collect that job with \
          `mosexec --whole --attach train`\n\
          made\ninput\nlast\n3\nerr\n\
-         mosexec: there is no detached job train: `mosps` lists those that you have\n125\n"
+         mosexec: train has been collected before: this is its output again\ninput\nerr\nlast\n3\n\
+         mosexec: there is no detached job other: `mosps` lists those that you have\n125\n"
     );
 }
 

@@ -82,7 +82,10 @@ fn what_cannot_apply_is_refused_by_name() {
             "--whole needs another node than home",
         ),
         ("--embedded 2 --linger soon", "expected a time"),
-        ("", "--whole needs a host: name one with --ssh"),
+        (
+            "",
+            "--whole needs a host: name one by `mosctl setup HOST` or --ssh",
+        ),
     ] {
         let said = run(&format!("mosexec --whole {options} echo run"));
         assert!(

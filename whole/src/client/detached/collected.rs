@@ -53,9 +53,9 @@ impl Draft {
     /// Keeps the output of the job with this `name`, in place of that of an earlier job.
     pub(super) fn keep(&mut self, name: &str, status: i32) -> Option<()> {
         let path = directory()?.join(name);
-        // Mostly there is none.
-        let _ = fs::remove_file(&path);
-        let mut file = self.0.take()?;
+        let Some(mut file) = self.0.take() else {
+            return fs::remove_file(path).ok();
+        };
         file.write_all(&status.to_le_bytes()).ok()?;
         file.persist(path).ok().map(drop)
     }
