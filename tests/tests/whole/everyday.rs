@@ -155,6 +155,36 @@ socket.send_fds(own, [b"."], [0, 1, 2]); own.recv(1)' > knock.py
     );
 }
 
+/// An ssh that holds the first connection from `cut` on. A later one begins at `mend`. It lets the first one deliver
+/// its backlog and close, before it passes on that the host is ready.
+const RELAY: &str = r#"import os, subprocess, sys, threading, time
+def wait(name):
+    while not os.path.exists(name): time.sleep(0.01)
+os.chdir(os.path.dirname(__file__)); is_first = not os.path.exists("first"); open("first" if is_first else "later", "w")
+if not is_first: wait("mend")
+host = subprocess.Popen(["../login", "-T", "a"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
+def send():
+    while (data := os.read(0, 4096)) and not (is_first and os.path.exists("cut")): host.stdin.write(data)
+threading.Thread(target=send, daemon=True).start()
+while data := host.stdout.read(4096):
+    if is_first and os.path.exists("cut"): wait("ready"); os.write(1, data); break
+    if not is_first and b"ready" in data: open("ready", "w"); wait("closed"); time.sleep(0.5)
+    sys.stdout.buffer.write(data); sys.stdout.flush()
+open("closed", "w"); os._exit(0)"#;
+
+#[test]
+fn a_host_hears_of_the_end_although_the_old_connection_closes_before_the_new_one_answers() {
+    let _ = run(&format!(
+        r#"cat > relay.py <<'END'
+{RELAY}
+END
+        HOMENODE_SSH="python3 $PWD/relay.py" mosexec --ssh a --lock sh -c 'touch begun; exec sleep 600' & job=$!
+        await '[ -e begun ]'; touch cut; await '[ -e later ]'; kill -9 $job; await '! pgrep homenode-homep'
+        sleep 1; touch mend; await '! pgrep mosd'"#
+    ))
+    .ok();
+}
+
 #[test]
 fn jobs_that_start_together_share_one_login() {
     let said = output(

@@ -38,6 +38,8 @@ struct Link<'a> {
     node: Cell<Option<NodeId>>,
     reach: Cell<Reach>,
     is_ending: Cell<bool>,
+    /// Stays set once the job is over: an attempt that was given up may still reach the host.
+    is_reconnecting: Cell<bool>,
     /// Why home refuses a host whose daemon runs.
     refusal: OnceCell<anyhow::Error>,
 }
@@ -64,6 +66,7 @@ pub(super) fn serve(
         node: Cell::default(),
         reach: Cell::default(),
         is_ending: false.into(),
+        is_reconnecting: false.into(),
         refusal: OnceCell::new(),
     };
     let served = block_on(async {
@@ -123,7 +126,7 @@ impl Link<'_> {
         self.tunnel.tell(Message::Bye);
         sleep(END_TIMEOUT / 2).await;
         // Its guests would compute on for hours. The last ssh has to end before this daemon does.
-        if self.tunnel.silent_for() > DOUBT_AFTER {
+        if self.tunnel.silent_for() > DOUBT_AFTER || self.is_reconnecting.get() {
             sleep(FAREWELL_WITHIN - END_TIMEOUT).await;
         }
     }
@@ -132,6 +135,7 @@ impl Link<'_> {
     async fn keep(&self, mut connection: (Ssh, Pipes)) -> anyhow::Result<()> {
         loop {
             connection.0.prepare_farewell(&connection.1);
+            self.is_reconnecting.update(|it| it && self.is_ending.get());
             let closed = Notify::new();
             let carry = async {
                 let hear = |heard| self.hear_or_refuse(heard);
@@ -139,6 +143,9 @@ impl Link<'_> {
                 closed.notify_one();
                 if !self.is_ending.get() || self.tunnel.silent_for() > DOUBT_AFTER {
                     std::future::pending::<()>().await;
+                } else if self.is_reconnecting.get() {
+                    // The host also closes a connection when it gets the next, and may not have read the `Bye`.
+                    sleep(6 * END_TIMEOUT).await;
                 }
                 Ok(())
             };
@@ -150,6 +157,7 @@ impl Link<'_> {
                 }
                 tokio::select! { () = closed.notified() => {}, () = self.tunnel.silence(SILENT_AFTER) => {} }
                 self.set_alive(false);
+                self.is_reconnecting.set(true);
                 self.login.reconnect(&self.tunnel).await
             };
             connection = tokio::select! {
