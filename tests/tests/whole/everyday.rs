@@ -178,8 +178,8 @@ fn a_host_hears_of_the_end_although_the_old_connection_closes_before_the_new_one
         r#"cat > relay.py <<'END'
 {RELAY}
 END
-        HOMENODE_SSH="python3 $PWD/relay.py" mosexec --ssh a --lock sh -c 'touch begun; exec sleep 600' & job=$!
-        await '[ -e begun ]'; touch cut; await '[ -e later ]'; kill -9 $job; await '! pgrep homenode-homep'
+        HOMENODE_SSH="python3 $PWD/relay.py" mosexec --ssh a --home \
+            sh -c 'touch cut; until [ -e later ]; do sleep 0.02; done' || exit
         sleep 1; touch mend; await '! pgrep mosd'"#
     ))
     .ok();
