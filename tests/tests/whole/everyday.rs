@@ -230,6 +230,12 @@ print(own["cpu_others_us"] > 5e5 > own["cpu_away_us"])'"#,
 }
 
 #[test]
+fn only_a_whole_job_is_told_its_host() {
+    let said = output("host --embedded 2 --on 2; host --embedded 2 --on 2 --whole");
+    assert_eq!(said, "home\n2\n");
+}
+
+#[test]
 fn tasks_within_a_whole_job_just_run() {
     assert_eq!(output("$W mosexec --tasks echo run"), "run\n");
 }
