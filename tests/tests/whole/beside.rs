@@ -95,6 +95,23 @@ fn a_reader_waits_for_a_new_writer_when_an_earlier_one_has_gone() {
     assert_eq!(said, "one\ntwo\nthree\nfour\n");
 }
 
+/// Home has changed the directory, so it makes each name first. The job's call returns when the name may be gone.
+#[test]
+fn a_name_that_home_removes_at_once_is_made_all_the_same() {
+    let said = as_natively(
+        r#"rm -f end; python3 -c 'import os
+while not os.path.exists("end"):
+    for name in os.listdir():
+        if name.startswith("made-"): (os.rmdir if "dir" in name else os.unlink)(name)' &
+        $W python3 -c 'import os
+for n in range(100):
+    file = os.open(f"made-file{n}", os.O_WRONLY | os.O_CREAT); os.utime(file); os.close(file)
+    os.mkdir(f"made-dir{n}"); os.symlink("to", f"made-link{n}")'
+        echo $?; await '! ls | grep -q ^made-'; touch end; wait"#,
+    );
+    assert_eq!(said, "0\n");
+}
+
 #[test]
 fn a_pipe_that_a_job_has_only_seen_or_has_closed_keeps_its_writer_waiting() {
     let said = as_natively(

@@ -553,3 +553,47 @@ impl Pair {
         }
     }
 }
+
+/// The call waits for home, which makes the file, and then removes or replaces it before the call is repeated.
+#[test]
+fn a_call_gets_the_file_that_it_has_made_whatever_home_does_next() {
+    for (kind, is_replaced) in [Kind::File, Kind::Symlink, Kind::Directory]
+        .into_iter()
+        .flat_map(|kind| [(kind, false), (kind, true)])
+    {
+        let home = tempfile::tempdir().unwrap();
+        let (mut pair, path) = (Pair::new(home.path()), home.path().join("lock"));
+        pair.start_job();
+        assert!(pair.find("lock".as_ref(), &[]).is_err());
+        let place = pair.place("lock".as_ref()).unwrap();
+        let mode = NewMode {
+            mode: 0o700,
+            umask: 0,
+            is_exclusive: false,
+        };
+        let target = if kind == Kind::Symlink { TARGET } else { "" };
+        let create = |replica: &mut Replica| {
+            replica.create(&place, (kind, mode), target.as_bytes(), clock::now())
+        };
+        assert!(matches!(create(&mut pair.replica), Err(Refusal::Await(_))));
+        pair.drain_while_open();
+        std::fs::remove_file(&path)
+            .or_else(|_| std::fs::remove_dir(&path))
+            .unwrap();
+        if is_replaced {
+            std::fs::write(&path, "home's").unwrap();
+        }
+        pair.at_home(Mirror::catch_up);
+        pair.deliver(usize::MAX);
+        let made = pair.serve(create).unwrap();
+        assert!(
+            made.node >= NodeId::FIRST_OF_HOST && made.kind == kind,
+            "{made:?}"
+        );
+        pair.drain();
+        assert_eq!(
+            std::fs::read(&path).ok(),
+            is_replaced.then(|| b"home's".to_vec())
+        );
+    }
+}

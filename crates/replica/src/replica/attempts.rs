@@ -24,8 +24,8 @@ pub(super) enum Caller {
 pub(super) struct Attempts {
     /// Each with the time of its call.
     open: HashMap<Seq, (Attempt, Time)>,
-    /// Each with the entry that brings the replica up to date, once the call has been repeated.
-    results: HashMap<Caller, (Answer<()>, Option<Seq>)>,
+    /// Each with its file, and with the entry that brings the replica up to date once the call has been repeated.
+    results: HashMap<Caller, (Answer<NodeId>, Option<Seq>)>,
     /// The mode that home has given to a new file, by its mount, its kind and the mode that its call has asked for.
     modes: HashMap<(u64, Kind, u16), u16>,
 }
@@ -70,16 +70,24 @@ impl Replica {
 
     /// Returns whether a call is repeated because home has made its change. It fails as that change has.
     pub(super) fn has_asked(&mut self, caller: impl FnOnce() -> Caller) -> Answer<bool> {
+        Ok(self.take_result(caller)?.is_some())
+    }
+
+    /// The same, and returns the file of that change. Home may have done anything to the file and its name since.
+    pub(super) fn take_result(
+        &mut self,
+        caller: impl FnOnce() -> Caller,
+    ) -> Answer<Option<NodeId>> {
         if self.attempts.results.is_empty() {
-            return Ok(false);
+            return Ok(None);
         }
         let Occupied(mut found) = self.attempts.results.entry(caller()) else {
-            return Ok(false);
+            return Ok(None);
         };
         // Whoever takes a lock has to see what its last holder has done.
         match *found.get_mut().1.get_or_insert(self.refresh) {
             refresh if refresh > self.log.applied => Err(Refusal::Await(refresh)),
-            _ => found.remove().0.map(|()| true),
+            _ => found.remove().0.map(Some),
         }
     }
 
@@ -127,14 +135,20 @@ impl Replica {
             node.edit().has_lock_name = true;
         }
         let caller = name.cloned().map_or(Caller::File(id), Caller::Name);
-        self.attempts.results.insert(caller, (result, None));
+        self.attempts
+            .results
+            .insert(caller, (result.map(|()| id), None));
         self.collect(id);
     }
 
     /// Makes the change of an attempt, before any later update of home is taken in.
     fn follow(&mut self, attempt: &Attempt, at_home: AtHome, now: Time) -> Answer<()> {
         match attempt {
-            Attempt::Create { place, node, .. } => self.name_new_file(place, *node, at_home, now),
+            // The caller's reference keeps the file, even if home removes it before the call is repeated.
+            Attempt::Create { place, node, .. } => {
+                self.name_new_file(place, *node, at_home, now)?;
+                self.refer(*node).map(drop)
+            }
             Attempt::Link { place, node } => self.add_name(place, *node, at_home, now),
             Attempt::Rename {
                 from,

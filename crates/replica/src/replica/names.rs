@@ -39,10 +39,8 @@ impl Replica {
         target: &[u8],
         now: Time,
     ) -> Answer<Stat> {
-        if self.has_asked(|| Caller::Name(place.clone()))? {
-            return self
-                .lookup(place.dir, place.name.as_bytes())?
-                .ok_or(Refusal::Errno(libc::ENOENT));
+        if let Some(made) = self.take_result(|| Caller::Name(place.clone()))? {
+            return self.stat(made);
         }
         self.check_free(place)?;
         let node = self.add_node(place.dir, (kind, mode), target, now)?;

@@ -83,6 +83,8 @@ impl Mirror {
                 last_access: timestamps(None, None).last_modification,
                 ..timestamps(None, None)
             }),
+            // Home has removed it since the look above.
+            Err(Errno::NOENT) => Ok(()),
             set => set,
         }
     }

@@ -64,22 +64,35 @@ impl Mirror {
             Kind::Socket => rustix::fs::mknodat(&dir, name, FileType::Socket, mode, 0)?,
             Kind::CharDevice | Kind::BlockDevice => return Err(Errno::PERM),
         }
-        let status = self.status_at(&place)?.ok_or(Errno::NOENT)?;
+        // The change is made. What happens to the name from now on is home's change, and is found as any other.
+        let found = match self.unfinished.writer(id).cloned() {
+            Some(file) => self.mounts.status_of(&*file).ok(),
+            None => self.status_at(&place).ok().flatten(),
+        };
+        let status = match found.filter(|status| status.identity.kind == kind) {
+            Some(status) => status,
+            None => self.mounts.status_of(&*dir)?.of_removed_entry(kind),
+        };
         self.add(Some(id), &status);
         self.updates.extend(
-            self.applying
-                .is_first
+            (self.applying.is_first && status.nlink > 0)
                 .then_some(Update::NewMode(id, status.mode)),
         );
         self.set_entry(&place, Some(id));
         self.applying.changing.push(id);
         self.audit(id);
         self.failures.note_created(id, kind);
-        if kind == Kind::Directory {
-            self.watch(id)?;
-            self.listing_mut(id)?.is_complete = true;
+        if kind != Kind::Directory {
+            return Ok(());
         }
-        self.lock_directory(new)
+        let watched = self.watch(id).and_then(|()| {
+            self.listing_mut(id)?.is_complete = true;
+            self.lock_directory(new)
+        });
+        match watched {
+            Err(Errno::STALE | Errno::NOENT) => Ok(()),
+            watched => watched,
+        }
     }
 
     /// Makes a regular file. It has its locks before its name, where the file system allows that.

@@ -37,12 +37,16 @@ impl Mirror {
 
     pub(crate) fn remove(&mut self, place: &Place, file: Seen) -> Result<()> {
         let place = &self.conflicts.follow(place, file.node);
-        match self.begin_change_at(place) {
-            // Home has removed it, too.
-            Ok(None) | Err(Errno::STALE) => return Ok(()),
-            Ok(Some(id)) if id == file.node => {}
-            Ok(Some(_)) => return self.keep_homes(place),
-            Err(errno) => return Err(errno),
+        match self.remove_unchanged(place, file) {
+            // Home has removed it, too, before any of the steps.
+            Err(Errno::STALE | Errno::NOENT) => Ok(()),
+            removed => removed,
+        }
+    }
+
+    fn remove_unchanged(&mut self, place: &Place, file: Seen) -> Result<()> {
+        if self.begin_change_at(place)?.ok_or(Errno::NOENT)? != file.node {
+            return self.keep_homes(place);
         }
         let is_directory = self.listing(file.node).is_ok();
         if !is_directory && self.is_outdated(file) {

@@ -108,6 +108,12 @@ impl Status {
         })
     }
 
+    /// Returns a status for a file of this directory that is gone before anybody has seen it. No file has its identity.
+    pub(crate) fn of_removed_entry(mut self, kind: Kind) -> Status {
+        (self.identity.ino, self.identity.kind, self.nlink) = (u64::MAX, kind, 0);
+        self
+    }
+
     /// Whether it can be changed by a name in a directory that is not watched.
     pub(crate) fn has_aliases(&self) -> bool {
         self.nlink > 1 && self.identity.kind != Kind::Directory
