@@ -252,6 +252,24 @@ END
     assert_eq!(said, "[1, 2]\nthere\nB\ndb\n");
 }
 
+/// A child is killed in a call that the stopped supervisor cannot take. Python's handlers restart no call.
+#[test]
+fn only_a_signal_with_a_handler_makes_a_lost_call_drop_its_task() {
+    let said = printed(
+        r#"export CALLS='signal.signal(2, lambda *_: None); os.kill(os.getpid(), int(sys.argv[1]))
+if where == "there" and not os.fork():
+    while True: os.access("/usr", 0)
+pause(); print(where)'
+        lose() {
+            local task=$(pgrep -x paused); local child=$(pgrep -P $task) supervisor=$(ps -o ppid= $task)
+            kill -STOP $supervisor; await "ps -o s= $supervisor | grep -q T"; await "ps -o s= $child | grep -q '[SD]'"
+            kill -9 $child; await "ps -o s= $child | grep -q Z"; kill -CONT $supervisor
+        }
+        for signal in 0 2; do job "X=\$CALLS ./task $signal" & meanwhile lose; done"#,
+    );
+    assert_eq!(said, "there\nhome\n");
+}
+
 /// Each case has what the task does to `old`, which is also named `alias`, and where it has its effects.
 #[test]
 fn a_file_of_home_stays_the_same_file_under_the_names_that_a_task_gives_it() {

@@ -169,6 +169,7 @@ fn supervise(
         }
         if calls {
             judge.serve(&listener, &descriptors)?;
+            judge.check_interruptions(sent)?;
         }
         if orders {
             let all = console
@@ -204,6 +205,7 @@ fn supervise(
     if Pending::open(signal_sets::of(SIGNALLED))?.take().is_some() {
         sent = u64::MAX;
     }
+    judge.check_interruptions(sent)?;
     // The host may be the cause, and a core file belongs at home.
     if libc::WIFSIGNALED(status) && signal_sets::of(libc::WTERMSIG(status)) & sent == 0 {
         let why = format!("it has died of signal {}", libc::WTERMSIG(status));

@@ -4,6 +4,7 @@
 
 use std::ffi::OsString;
 use std::io;
+use std::mem::offset_of;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use replica::Kind;
 use sys::process::Ids;
 use sys::seccomp::watch::{self, Action, When};
 use sys::seccomp::{Listener, Notification};
+use sys::signal_sets;
 
 use super::held::Descriptors;
 use super::view::{Found, View, is_of_task};
@@ -28,7 +30,7 @@ const FREE: &str = "read write futex mmap munmap mprotect close fstat lseek brk 
     fallocate fadvise64 readahead fstatfs fgetxattr flistxattr getcwd umask socketpair listen accept accept4
     sendto recvfrom sendmsg recvmsg sendmmsg recvmmsg shutdown getsockname getpeername getsockopt setsockopt
     pause nanosleep clock_nanosleep clock_gettime clock_getres gettimeofday time times alarm getitimer setitimer
-    timer_create timer_settime timer_gettime timer_getoverrun timer_delete timerfd_create timerfd_settime
+    timer_settime timer_gettime timer_getoverrun timer_delete timerfd_create timerfd_settime
     timerfd_gettime fork vfork exit wait4 waitid getpid gettid getppid getuid geteuid getgid getegid
     getresuid getresgid getgroups capget getrlimit getrusage arch_prctl set_tid_address set_robust_list rseq
     futex_waitv membarrier getrandom uname sysinfo getcpu sched_yield sched_getaffinity sched_getparam
@@ -56,14 +58,13 @@ const OF_IOCTL: [libc::Ioctl; 7] = {
         TCGETS, TCGETS2, TIOCGWINSZ, FIONREAD, FIONBIO, FIOCLEX, FIONCLEX,
     ]
 };
-const OF_PRCTL: [i32; 8] = {
+const OF_PRCTL: [i32; 7] = {
     use libc::*;
     [
         PR_SET_NAME,
         PR_GET_NAME,
         PR_SET_VMA,
         PR_CAPBSET_READ,
-        PR_SET_PDEATHSIG,
         PR_GET_DUMPABLE,
         PR_SET_THP_DISABLE,
         PR_SET_PTRACER,
@@ -86,7 +87,11 @@ pub(super) fn trap() -> io::Result<OwnedFd> {
         of(libc::SYS_statx, 2, by_descriptor),
     ]
     .into_iter()
-    .chain([(libc::SYS_clone, When::Masked([(0, LEAVING as u32, 0); 2]))])
+    // A child may send its parent any signal at its end. Neither SIGCHLD nor 0 has the bit of SIGINT.
+    .chain([(
+        libc::SYS_clone,
+        When::Masked([(0, LEAVING as u32, 0), (0, libc::SIGINT as u32, 0)]),
+    )])
     .chain(OF_FCNTL.map(|command| of(libc::SYS_fcntl, 1, command as u32)))
     .chain(OF_IOCTL.map(|command| of(libc::SYS_ioctl, 1, command as u32)))
     .chain(OF_PRCTL.map(|command| of(libc::SYS_prctl, 0, command as u32)))
@@ -104,8 +109,12 @@ pub(super) struct Judge<'a> {
     has_executed: bool,
     /// The id of the last call that has got its answer. The kernel counts them, also those that a signal takes away.
     answered: Option<u64>,
-    /// Whether such a call may fail with `EINTR`, which it would not at home.
-    fails_interrupted: bool,
+    /// The signals after whose handlers such a call fails with `EINTR`, as it would not at home. The second set has
+    /// those that had such a handler when a call was taken away.
+    handled: u64,
+    suspected: u64,
+    /// Whether it may send itself SIGINT, which Python always handles so. The kernel sends no SIGINT without a terminal.
+    may_interrupt: bool,
     /// The working directory of all its processes, until one leaves that.
     directory: Option<&'a Path>,
     ids: Ids,
@@ -206,7 +215,9 @@ impl<'a> Judge<'a> {
             is_synced: false,
             has_executed: false,
             answered: None,
-            fails_interrupted: false,
+            handled: 0,
+            suspected: 0,
+            may_interrupt: false,
             directory: Some(directory),
             ids: sys::process::ids(),
         }
@@ -217,14 +228,8 @@ impl<'a> Judge<'a> {
         let Ok(call) = listener.receive() else {
             return Ok(());
         };
-        if self.fails_interrupted
-            && self
-                .answered
-                .is_some_and(|id| id.wrapping_add(1) != call.id)
-        {
-            return Err(Dropped::by_chance(
-                "a signal has interrupted one of its calls",
-            ));
+        if (self.answered).is_some_and(|id| id.wrapping_add(1) != call.id) {
+            self.suspected |= self.handled;
         }
         let answered = match self.judge(&call, held)? {
             Some(result) => listener.answer(call.id, result),
@@ -232,6 +237,16 @@ impl<'a> Judge<'a> {
         };
         self.answered = answered.map_or(self.answered, |()| Some(call.id));
         Ok(())
+    }
+
+    /// Checks that no call can have failed with `EINTR`, if others have `sent` the task these signals.
+    pub(super) fn check_interruptions(&self, sent: u64) -> Result<(), Dropped> {
+        let unsent = signal_sets::of(libc::SIGINT) & !sent;
+        let harmless = if self.may_interrupt { 0 } else { unsent };
+        let why = || Dropped::by_chance("a signal has interrupted one of its calls");
+        (self.suspected & !harmless == 0)
+            .then_some(())
+            .ok_or_else(why)
     }
 
     /// Returns the result of a call. `None`: the kernel makes it.
@@ -425,6 +440,14 @@ impl<'a> Judge<'a> {
         let of_home = |id: nix::Result<Pid>, at_home: i32| {
             Ok((id == Ok(unistd::getpid())).then_some(at_home.into()))
         };
+        self.may_interrupt |= match nr {
+            SYS_kill | SYS_tkill | SYS_rt_sigqueueinfo | SYS_pidfd_send_signal | SYS_prctl => {
+                call.int(1) == SIGINT
+            }
+            SYS_tgkill | SYS_rt_tgsigqueueinfo => call.int(2) == SIGINT,
+            SYS_clone3 => call.bytes::<40>(0)[offset_of!(clone_args, exit_signal)] == SIGINT as u8,
+            _ => nr == SYS_timer_create || nr == SYS_clone,
+        };
         let is_allowed = match nr {
             SYS_rename => self
                 .use_paths(call, (call.plain(0), false), call.plain(1), true)
@@ -464,6 +487,8 @@ impl<'a> Judge<'a> {
             SYS_socket => {
                 first == AF_UNIX && [SOCK_STREAM, SOCK_SEQPACKET].contains(&(call.int(1) & 0xf))
             }
+            SYS_prctl => first == PR_SET_PDEATHSIG,
+            SYS_clone => call.0.args[0] & LEAVING == 0,
             SYS_clone3 => u64::from_ne_bytes(call.bytes(0)) & LEAVING == 0,
             SYS_kill if first < -1 => is_of_task(-first),
             SYS_kill if first == 0 => unistd::getpgid(Some(subject)) != Ok(unistd::getpid()),
@@ -473,15 +498,20 @@ impl<'a> Judge<'a> {
             | SYS_rt_sigqueueinfo
             | SYS_rt_tgsigqueueinfo
             | SYS_pidfd_open => is_of_task(first),
-            SYS_pidfd_send_signal | SYS_setrlimit | SYS_fchdir | SYS_exit_group => true,
+            SYS_pidfd_send_signal
+            | SYS_timer_create
+            | SYS_setrlimit
+            | SYS_fchdir
+            | SYS_exit_group => true,
             SYS_rt_sigaction => {
                 let action = call.bytes::<16>(1);
                 let [handler, flags] =
                     [0, 1].map(|index| u64::from_ne_bytes(action.as_chunks().0[index]));
                 let is_of_fault =
                     [SIGSEGV, SIGBUS, SIGILL, SIGFPE, SIGTRAP, SIGABRT].contains(&first);
-                self.fails_interrupted |=
-                    handler > SIG_IGN as u64 && flags & SA_RESTART as u64 == 0 && !is_of_fault;
+                if handler > SIG_IGN as u64 && flags & SA_RESTART as u64 == 0 && !is_of_fault {
+                    self.handled |= signal_sets::of(first);
+                }
                 true
             }
             SYS_prlimit64 | SYS_sched_setaffinity => first == 0 || is_of_task(first),
