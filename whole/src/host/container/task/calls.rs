@@ -113,7 +113,7 @@ pub(super) struct Judge<'a> {
     /// those that had such a handler when a call was taken away.
     handled: u64,
     suspected: u64,
-    /// Whether it may send itself SIGINT, which Python always handles so. The kernel sends no SIGINT without a terminal.
+    /// Whether it may send itself SIGINT, which Python always handles so. Only a terminal has the kernel send that.
     may_interrupt: bool,
     /// The working directory of all its processes, until one leaves that.
     directory: Option<&'a Path>,
