@@ -2,12 +2,14 @@
 
 use std::env::var_os;
 use std::ffi::OsString;
-use std::io::Write;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::os::unix::process::{CommandExt, parent_id};
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context, ensure};
+use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use node::api::job::shown;
@@ -158,9 +160,8 @@ pub fn run_script(host: Option<&str>, script: &str) -> anyhow::Result<Vec<u8>> {
     };
     let over_ssh = |host| shell_on(host, &[&overrides(host), &PATIENCE[..]].concat(), attempt);
     let mut command = host.map_or_else(|| Command::new("/bin/sh"), over_ssh);
-    let (input, mut writer) = std::io::pipe()?;
-    writer.write_all(format!("{{\n{script}}}\n").as_bytes())?;
-    drop(writer);
+    let input = File::from(memfd_create("script", MFdFlags::MFD_CLOEXEC)?);
+    input.write_all_at(format!("{{\n{script}}}\n").as_bytes(), 0)?;
     let ended = (command.stdin(input).output())
         .with_context(|| format!("ssh cannot be started: install it, or set {VARIABLE}"))?;
     let said = String::from_utf8_lossy(&ended.stderr);
@@ -206,4 +207,10 @@ pub fn assist() -> Option<ExitCode> {
         }
     }
     Some(ExitCode::FAILURE)
+}
+
+#[test]
+fn a_script_may_be_longer_than_a_pipe() {
+    let script = format!("{}echo end\n", ":\n".repeat(100_000));
+    assert_eq!(run_script(None, &script).unwrap(), b"end\n");
 }

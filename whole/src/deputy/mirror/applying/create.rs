@@ -25,6 +25,10 @@ pub(crate) struct New<'a> {
     pub(crate) is_exclusive: bool,
 }
 
+fn is_gone(errno: Errno) -> bool {
+    matches!(errno, Errno::STALE | Errno::NOENT)
+}
+
 impl Mirror {
     pub(crate) fn create(&mut self, place: &Place, new: &New<'_>) -> Result<()> {
         let New { id, kind, mode, .. } = *new;
@@ -66,9 +70,10 @@ impl Mirror {
         }
         // The change is made. What happens to the name from now on is home's change, and is found as any other.
         let found = match self.unfinished.writer(id).cloned() {
-            Some(file) => self.mounts.status_of(&*file).ok(),
-            None => self.status_at(&place).ok().flatten(),
+            Some(file) => self.mounts.status_of(&*file).map(Some),
+            None => self.status_at(&place),
         };
+        let found = found.or_else(|errno| is_gone(errno).then_some(None).ok_or(errno))?;
         let status = match found.filter(|status| status.identity.kind == kind) {
             Some(status) => status,
             None => self.mounts.status_of(&*dir)?.of_removed_entry(kind),
@@ -89,10 +94,7 @@ impl Mirror {
             self.listing_mut(id)?.is_complete = true;
             self.lock_directory(new)
         });
-        match watched {
-            Err(Errno::STALE | Errno::NOENT) => Ok(()),
-            watched => watched,
-        }
+        watched.or_else(|errno| is_gone(errno).then_some(()).ok_or(errno))
     }
 
     /// Makes a regular file. It has its locks before its name, where the file system allows that.
