@@ -20,6 +20,8 @@ use node::resources::baseline::{self, Baseline, Features};
 
 /// Most nodes of a private cluster.
 const NODES_MAX: u32 = 64;
+/// For tests, whose logs must not depend on the speed of their machine: no wait is logged.
+const UNTIMED: &str = "HOMENODE_TEST_UNTIMED";
 
 /// Headings of the help.
 const WHERE: &str = "Where it runs";
@@ -487,6 +489,7 @@ impl Args {
         match std::io::stderr().is_terminal() {
             _ if self.is_quiet() => Audience::Nobody,
             true => Audience::Terminal,
+            false if std::env::var_os(UNTIMED).is_some() => Audience::Nobody,
             false => Audience::Log,
         }
     }

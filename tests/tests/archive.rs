@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use homenode_tests::{PATH, tool};
+use homenode_tests::{CleanEnvironment, tool};
 use tempfile::TempDir;
 use testbed::cluster::Said;
 use testbed::hosts::Network;
@@ -57,8 +57,7 @@ fn run(network: &Network, host: usize, script: &str) -> Said {
     let job = Command::new(&entrance[0])
         .args(&entrance[1..])
         .args(["su", "somebody", "-c", &script])
-        .env_clear()
-        .env("PATH", PATH)
+        .clean_env()
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use homenode_tests::{PATH, mosexec, tool};
+use homenode_tests::{CleanEnvironment, mosexec, tool};
 use serde_json::Value;
 use tempfile::TempDir;
 use testbed::hosts::Network;
@@ -246,8 +246,7 @@ fn run_in_copy(folder: &Path, network: &[String], script: &str) -> String {
         .args(["--fork", "--kill-child", "bash", "-c", COPY, "copy"])
         .args([copy.path(), folder])
         .arg(script)
-        .env_clear()
-        .env("PATH", PATH)
+        .clean_env()
         .env("HOME", "/root")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

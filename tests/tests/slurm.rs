@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use homenode_tests::{PATH, mosexec, tool};
+use homenode_tests::{CleanEnvironment, PATH, mosexec, tool};
 use tempfile::TempDir;
 use testbed::cluster::wait_for;
 use testbed::hosts::Network;
@@ -169,7 +169,7 @@ impl Slurm {
             .args(["env", "-C"])
             .arg(self.directory.path().join("job"))
             .args(words)
-            .env_clear()
+            .clean_env()
             .env(
                 "PATH",
                 format!("{}:{PATH}", self.directory.path().display()),

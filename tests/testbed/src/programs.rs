@@ -9,9 +9,12 @@ use anyhow::{Context, Result, ensure};
 /// developer's machine gets in between.
 pub const PATH: &str = "/usr/local/bin:/usr/bin:/bin:/usr/local/sbin:/usr/sbin:/sbin";
 
+/// A variable by which mosexec logs no waits. What a test reads would otherwise depend on its machine's speed.
+pub const UNTIMED: &str = "HOMENODE_TEST_UNTIMED";
+
 /// The environment in which tests run commands.
 pub trait CleanEnvironment {
-    /// Leaves only [`PATH`], and what the test's runner has said about recordings and delays.
+    /// Leaves only [`PATH`], [`UNTIMED`], and what the test's runner has said about recordings and delays.
     fn clean_env(&mut self) -> &mut Self;
 }
 
@@ -19,7 +22,7 @@ impl CleanEnvironment for Command {
     fn clean_env(&mut self) -> &mut Self {
         let kept = [recorder::DIRECTORY, recorder::schedule::DELAYS];
         let kept = kept.map(|name| Some((name, std::env::var_os(name)?)));
-        let cleared = self.env_clear().env("PATH", PATH);
+        let cleared = self.env_clear().env("PATH", PATH).env(UNTIMED, "1");
         cleared.envs(kept.into_iter().flatten())
     }
 }

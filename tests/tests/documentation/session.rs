@@ -10,7 +10,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
-use homenode_tests::{PATH, PATIENCE, mosexec};
+use homenode_tests::{CleanEnvironment, PATH, PATIENCE, mosexec};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tempfile::TempDir;
@@ -140,7 +140,7 @@ impl Shell {
         };
         bash.args(user.iter().filter(|_| sets_up))
             .args(["/bin/bash", "--noprofile", "--norc"])
-            .env_clear()
+            .clean_env()
             .env("PATH", format!("{programs}:{PATH}"))
             .env("HOME", home)
             // Without a node there is no daemon: certainly not one that serves this machine.

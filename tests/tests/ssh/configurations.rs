@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 
 use testbed::cluster::{Said, wait_for};
+use testbed::programs::UNTIMED;
 
 use super::site::Site;
 
@@ -116,7 +117,10 @@ while part := os.read(0, 1 << 20):
 END
 echo '[ $2 = h2 ] && exec ssh "$@"; python3 slow.py | ssh "$@"' > slow"#,
     );
-    let said = site.run(1, "HOMENODE_SSH='sh slow' mosexec --ssh h2,h3 --on h3 true");
+    let said = site.run(
+        1,
+        &format!("env -u {UNTIMED} HOMENODE_SSH='sh slow' mosexec --ssh h2,h3 --on h3 true"),
+    );
     let is_progress = |line: &str| line.starts_with("mosexec: copying Homenode to h3: ");
     assert!(
         said.status == 0 && said.stderr.lines().all(is_progress),

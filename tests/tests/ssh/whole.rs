@@ -1,6 +1,7 @@
 //! Whole jobs on hosts that have nothing but sshd.
 
 use testbed::hardware::CORES;
+use testbed::programs::UNTIMED;
 
 use super::site::Site;
 
@@ -202,8 +203,10 @@ fn a_long_wait_is_shown_in_a_log_with_the_file_and_the_rate() {
     );
     let job = site.spawn(
         1,
-        "mosexec --whole --ssh h2 --linger 0 cksum given 2>&1 > sum | cat > log
-        cksum given | cmp - sum",
+        &format!(
+            "env -u {UNTIMED} mosexec --whole --ssh h2 --linger 0 cksum given 2>&1 > sum | cat > log
+            cksum given | cmp - sum"
+        ),
     );
     site.await_text("log", "/given, with up to", 1);
     site.await_text("log", "MB/s", 1);
